@@ -6,8 +6,8 @@ import ts from 'typescript'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { SET_UP_PAGE } from '../scripts/examples/found.js'
 import { DATABASES, hasCache, modulesOf } from '../scripts/examples/set-up.js'
-import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
-import { untilNotListening } from './servers/keep-alive.js'
+import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
+import { waitUntilNotListening } from './servers/keep-alive.js'
 import { MongodbServer } from './servers/mongodb.js'
 import { MysqlServer } from './servers/mysql.js'
 import { PostgresServer } from './servers/postgres.js'
@@ -134,7 +134,7 @@ beforeAll(async () => {
     PostgresServer.start(),
     RedisServer.start(),
     MysqlServer.start(),
-    MongodbServer.standalone(),
+    MongodbServer.startStandalone(),
   ])
   const [, redis, mysql, mongodb] = servers
   postgres = servers[0]
@@ -200,8 +200,8 @@ describe.each(DATABASES)('with the set-up for %s', (database) => {
       const { child, url } = await programs.serve('server', addresses)
       const response = fetch(url, { method: 'POST' })
       await once(child, 'message')
-      const exitCode = exitCodeAfterSigterm(child)
-      await untilNotListening(url)
+      const exitCode = terminateAndGetExitCode(child)
+      await waitUntilNotListening(url)
       child.send('finish')
       expect([await (await response).text(), await exitCode]).toEqual(['finished', 0])
     })

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { onTestFailed, onTestFinished } from 'vitest'
 import { root } from '../scripts/examples/found.js'
 import { type Database, modulesOf } from '../scripts/examples/set-up.js'
-import { fastStart } from './runner/fast-start.js'
+import { fastStartEnv } from './runner/fast-start.js'
 import { freePort, type PostgresServer, waitUntil } from './servers/postgres.js'
 
 export class PagePrograms {
@@ -18,7 +18,7 @@ export class PagePrograms {
     // Inside the repository, where `holdfast` and the other packages are found.
     mkdirSync(join(root, '.cache'), { recursive: true })
     this.#folder = mkdtempSync(join(root, '.cache/programs-'))
-    this.#env = { ...fastStart(), DATABASE_URL: postgres.url }
+    this.#env = { ...fastStartEnv(), DATABASE_URL: postgres.url }
     for (const [name, code] of Object.entries(modulesOf(page, database))) this.write(name, code)
   }
 
@@ -53,7 +53,7 @@ export class PagePrograms {
   }
 }
 
-export async function exitCodeAfterSigterm(child: ChildProcess): Promise<unknown> {
+export async function terminateAndGetExitCode(child: ChildProcess): Promise<unknown> {
   child.kill('SIGTERM')
   return (await once(child, 'exit'))[0]
 }

@@ -1,23 +1,23 @@
 // A mutant removes a guard by replacing its text. Only the soak runs the mutants, so this file checks in every run that
 // their patches still apply. After you edit a guard's line, give its mutation the new text.
 import { expect, it } from 'vitest'
-import { patchedSource } from './cache/simulation/library.js'
+import { readPatchedSource } from './cache/simulation/library.js'
 import { mutations as ofCache } from './cache/simulation/mutations.js'
 import { MUTATIONS as ofTasks } from './tasks/mutations.js'
 import { mutations as ofLocks } from './testing/simulation/mutations.js'
-import { patchedFiles } from './testing/simulation/patches.js'
+import { applyPatches } from './testing/simulation/patches.js'
 
 it.each(ofLocks)('the patch $name in test/testing/simulation/mutations applies exactly once', (mutation) => {
-  expect(() => patchedFiles(mutation)).not.toThrow()
+  expect(() => applyPatches(mutation)).not.toThrow()
 })
 
 it.each(ofTasks)(
   'the patch for "%s" in test/tasks/mutations.ts applies exactly once',
   (name, _scenario, _rule, file, find, replace) => {
-    expect(() => patchedFiles({ name, file, find, replace })).not.toThrow()
+    expect(() => applyPatches({ name, file, find, replace })).not.toThrow()
   },
 )
 
 it.each(ofCache)('the patch for $guard in test/cache/simulation/mutations.ts applies exactly once', ({ patch }) => {
-  expect(() => patchedSource(patch)).not.toThrow()
+  expect(() => readPatchedSource(patch)).not.toThrow()
 })

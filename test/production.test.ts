@@ -6,8 +6,8 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { createLeases } from '../src/index.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
-import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
-import { keepAliveTraffic, untilNotListening } from './servers/keep-alive.js'
+import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
+import { startKeepAliveTraffic, waitUntilNotListening } from './servers/keep-alive.js'
 import { PostgresServer, waitUntil } from './servers/postgres.js'
 
 /** Larger than the buffers of a connection. */
@@ -141,10 +141,10 @@ describe('the shutdown', () => {
 
   it('finishes under keep-alive traffic, lets a request finish through two signals, and frees the keys', async () => {
     const { child, url, beginReport, heldKeys } = await serve()
-    const { lastResponse } = await keepAliveTraffic(url)
+    const { lastResponse } = await startKeepAliveTraffic(url)
     const { response } = await beginReport()
-    const exitCode = exitCodeAfterSigterm(child)
-    await untilNotListening(url)
+    const exitCode = terminateAndGetExitCode(child)
+    await waitUntilNotListening(url)
     child.kill('SIGINT')
     expect(await lastResponse).toMatch(/^connection: close/im)
     expect(await heldKeys()).toHaveLength(2)
@@ -157,8 +157,8 @@ describe('the shutdown', () => {
     const { child, url, beginReport, heldKeys } = await serve()
     const { response } = await beginReport()
     response.catch(() => {}) // the exit can come before the response
-    const exitCode = exitCodeAfterSigterm(child)
-    await untilNotListening(url)
+    const exitCode = terminateAndGetExitCode(child)
+    await waitUntilNotListening(url)
     child.send('time is up')
     expect([await exitCode, await heldKeys()]).toEqual([0, []])
   })
@@ -168,8 +168,8 @@ describe('the shutdown', () => {
     ['record the job that the client has aborted', 'slow', 'time is up'],
   ])("lets a queue's worker %s", async (_, WORKER, word) => {
     const { child, url } = await serve({ WORKER })
-    const exitCode = exitCodeAfterSigterm(child)
-    await untilNotListening(url)
+    const exitCode = terminateAndGetExitCode(child)
+    await waitUntilNotListening(url)
     const done = once(child, 'message')
     child.send(word, () => {})
     expect(await Promise.race([done.then(([message]) => message), exitCode])).toBe('done')
@@ -179,7 +179,7 @@ describe('the shutdown', () => {
   it("keeps the application's pool and pg-boss open until the last job has finished", async () => {
     const child = programs.start('queue', { JOB: 'beside-queue', PORT: '0' })
     await once(child, 'message')
-    const [sent, exitCode] = [once(child, 'message'), exitCodeAfterSigterm(child)]
+    const [sent, exitCode] = [once(child, 'message'), terminateAndGetExitCode(child)]
     expect(await Promise.race([sent.then(([message]) => message), exitCode])).toBe('sent')
     expect(await exitCode).toBe(0)
   })
@@ -202,7 +202,7 @@ describe('the shutdown', () => {
   it('logs a job that outlasts drainMs, and exits with 1', async () => {
     const { child } = await serve({ HUNG_JOB: 'hung' })
     const log = buffer(child.stderr as NodeJS.ReadableStream)
-    expect(await exitCodeAfterSigterm(child)).toBe(1)
+    expect(await terminateAndGetExitCode(child)).toBe(1)
     expect(String(await log)).toContain('DRAIN_TIMEOUT')
   })
 })

@@ -11,7 +11,7 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { root, sqlOf } from '../scripts/examples/found.js'
 import { createLeases } from '../src/index.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
-import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
+import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
 import { PostgresServer, waitUntil } from './servers/postgres.js'
 
 const PAGE = 'docs/guides/recipes.md'
@@ -263,7 +263,7 @@ describe('the OAuth token', () => {
     const [old, next] = await Promise.all([tenant.startWorker(), tenant.startWorker()])
     const token = old.accessToken()
     const respond = await tenant.rotated()
-    const exitCode = exitCodeAfterSigterm(old.child)
+    const exitCode = terminateAndGetExitCode(old.child)
     await once(old.child.stdout as NodeJS.ReadableStream, 'data')
     respond()
     expect([await exitCode, await tenant.saved()]).toEqual([0, 'refresh-1'])

@@ -2,7 +2,7 @@
 // that deletes it, through the same gateway.
 import { randomUUID } from 'node:crypto'
 import { etcdStore } from 'holdfast/etcd'
-import { EtcdServer, post } from '../../test/servers/etcd.js'
+import { EtcdServer, postToGateway } from '../../test/servers/etcd.js'
 import { type Call, type Defer, MANY, ONE, PEER, type Rates } from '../harness/benchmark.js'
 import { acquiring, keyOf, TTL_MS } from '../measure/locks.js'
 import { requirePeer } from '../peers/load.js'
@@ -16,7 +16,7 @@ async function etcdUrl(): Promise<string> {
 
 async function twoTransactions(): Promise<Call> {
   const url = await etcdUrl()
-  const lease = String((await post(url, '/v3/lease/grant', { TTL: '3600' })).ID)
+  const lease = String((await postToGateway(url, '/v3/lease/grant', { TTL: '3600' })).ID)
   const send = async (body: unknown) => {
     const response = await fetch(`${url}/v3/kv/txn`, { method: 'POST', body: JSON.stringify(body) })
     if (((await response.json()) as { succeeded?: boolean }).succeeded !== true) throw new Error('not applied')

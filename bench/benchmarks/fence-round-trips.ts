@@ -7,7 +7,7 @@ import { MongodbServer } from '../../test/servers/mongodb.js'
 import { MysqlServer } from '../../test/servers/mysql.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
-import { pgPool } from '../../test/stores/postgres/clients.js'
+import { createPgPool } from '../../test/stores/postgres/clients.js'
 import type { Defer, SampledSubject, Samples } from '../harness/benchmark.js'
 import { spread } from '../harness/statistics.js'
 import {
@@ -80,7 +80,7 @@ export default {
   isSingle: true,
   subjects: [
     subject('pg', PostgresServer, (port, defer) => {
-      const pool = pgPool(postgresUrl(port))
+      const pool = createPgPool(postgresUrl(port))
       defer(() => pool.end())
       return withPg(pool)
     }),

@@ -2,8 +2,8 @@
 // Further tables measure a set of schedules, and the cost of one long run.
 import { setTimeout } from 'node:timers/promises'
 import { postgresStore } from 'holdfast/postgres'
-import { bundled } from '../../test/bundled.js'
-import { Remote } from '../../test/cache/remote.js'
+import { bundleProgram } from '../../test/bundle-program.js'
+import { RemoteProcess } from '../../test/cache/remote.js'
 import type { Defer, Sample, Samples } from '../harness/benchmark.js'
 import { percentile, sum } from '../harness/statistics.js'
 import { emptyPostgres, postgresServer } from '../measure/postgres.js'
@@ -22,9 +22,9 @@ const LATE_MS_MAX = 90_000
 async function run(seconds: number, defer: Defer): Promise<Sample> {
   const pool = await emptyPostgres(defer)
   await postgresStore(pool).install()
-  const program = await bundled(new URL('../workers/scheduler.ts', import.meta.url))
+  const program = await bundleProgram(new URL('../workers/scheduler.ts', import.meta.url))
   const { url } = await postgresServer()
-  const workers = Array.from({ length: PROCESSES }, () => new Remote<Scheduler>(program, [url]))
+  const workers = Array.from({ length: PROCESSES }, () => new RemoteProcess<Scheduler>(program, [url]))
   for (const worker of workers) defer(() => worker.kill())
   const each = (name: 'heapBytes' | 'queries' | 'runCount') => Promise.all(workers.map((worker) => worker.call(name)))
 

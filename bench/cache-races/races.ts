@@ -1,24 +1,24 @@
 // The races. In each, a row changes from 'old' to 'new' and the invalidation returns. The result is what a read that
 // begins after that returns. Two processes share a real Redis and a real Postgres.
 
-import { bundled } from '../../test/bundled.js'
-import { Remote } from '../../test/cache/remote.js'
+import { bundleProgram } from '../../test/bundle-program.js'
+import { RemoteProcess } from '../../test/cache/remote.js'
 import type { PostgresServer } from '../../test/servers/postgres.js'
 import type { RedisServer } from '../../test/servers/redis.js'
 import { realSleep } from '../../test/servers/waiting.js'
 import type { CacheLibrary } from './library.js'
 import type { Worker } from './worker.js'
 
-const PROGRAM = await bundled(new URL('worker.ts', import.meta.url))
+const PROGRAM = await bundleProgram(new URL('worker.ts', import.meta.url))
 /** Some libraries write to Redis after their read has returned. */
 const SETTLE_MS = 100
 
 interface Stage {
   readonly key: string
-  readonly reader: Remote<Worker>
-  readonly other: Remote<Worker>
+  readonly reader: RemoteProcess<Worker>
+  readonly other: RemoteProcess<Worker>
   /** Changes the row, and invalidates it in this process. */
-  write(process: Remote<Worker>): Promise<void>
+  write(process: RemoteProcess<Worker>): Promise<void>
 }
 
 interface Race {
@@ -69,7 +69,7 @@ export const races: readonly Race[] = [
   { title: 'tag', tagged: true, run: (stage) => readAfterSlowLoad(stage, () => stage.write(stage.other)) },
 ]
 
-export const startWorker = (...args: (string | number)[]) => new Remote<Worker>(PROGRAM, args)
+export const startWorker = (...args: (string | number)[]) => new RemoteProcess<Worker>(PROGRAM, args)
 
 /** One row of the table. */
 export async function runRaces(library: CacheLibrary, redis: RedisServer, database: PostgresServer): Promise<string[]> {
@@ -80,7 +80,7 @@ export async function runRaces(library: CacheLibrary, redis: RedisServer, databa
     const key = `${library.name} ${title}`
     await database.sql("insert into races values ($1, 'old')", [key])
     await Promise.all([reader, other].map((process) => process.call('open', library.name, tagged)))
-    const write = async (process: Remote<Worker>) => {
+    const write = async (process: RemoteProcess<Worker>) => {
       await database.sql("update races set value = 'new' where key = $1", [key])
       await (tagged ? process.call('invalidateTag') : process.call('invalidate', key))
     }

@@ -1,6 +1,6 @@
 // Lets the callers of four processes compete for one key.
-import { bundled } from '../../test/bundled.js'
-import { Remote } from '../../test/cache/remote.js'
+import { bundleProgram } from '../../test/bundle-program.js'
+import { RemoteProcess } from '../../test/cache/remote.js'
 import type { Defer, Sample, Samples } from '../harness/benchmark.js'
 import { fairness, percentile, sum } from '../harness/statistics.js'
 import type { Competitor, Report, Task } from '../workers/competitor.js'
@@ -19,14 +19,14 @@ export const BETTER: NonNullable<Samples['better']> = {
 }
 
 /** All samples use the same processes, so that their code is compiled. They end with this process. */
-const competitors: Remote<Competitor>[] = []
+const competitors: RemoteProcess<Competitor>[] = []
 
 export type Load = Pick<Task, 'limit' | 'callers' | 'workMs' | 'pauseMs'>
 
 export async function compete(task: Omit<Task, 'key' | 'startAtMs'>): Promise<Report[]> {
   if (competitors.length === 0) {
-    const program = await bundled(new URL('../workers/competitor.ts', import.meta.url))
-    while (competitors.length < PROCESSES) competitors.push(new Remote(program, []))
+    const program = await bundleProgram(new URL('../workers/competitor.ts', import.meta.url))
+    while (competitors.length < PROCESSES) competitors.push(new RemoteProcess(program, []))
     await Promise.all(competitors.map((one) => one.call('ping')))
   }
   const startAtMs = Date.now() + OPEN_MS

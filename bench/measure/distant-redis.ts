@@ -1,6 +1,6 @@
 // The benchmark's Redis behind a proxy that adds 1 ms to each round trip. The proxy has its own process.
-import { bundled } from '../../test/bundled.js'
-import { Remote } from '../../test/cache/remote.js'
+import { bundleProgram } from '../../test/bundle-program.js'
+import { RemoteProcess } from '../../test/cache/remote.js'
 import { withCleanups } from '../harness/cleanups.js'
 import { ratio } from '../harness/numbers.js'
 import { spread } from '../harness/statistics.js'
@@ -13,7 +13,10 @@ const PINGS = 300
 let proxyPort: Promise<number> | undefined
 
 async function startProxy(): Promise<number> {
-  const proxy = new Remote<DelayingProxy>(await bundled(new URL('../workers/delaying-proxy.ts', import.meta.url)), [])
+  const proxy = new RemoteProcess<DelayingProxy>(
+    await bundleProgram(new URL('../workers/delaying-proxy.ts', import.meta.url)),
+    [],
+  )
   return proxy.call('listen', await redisPort(), ADDED_MS)
 }
 

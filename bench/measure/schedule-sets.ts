@@ -1,8 +1,8 @@
 // Measures a set of schedules beside BullMQ's job schedulers: when all entries are due together, at the start, and at rest.
 import { setTimeout } from 'node:timers/promises'
 import { postgresStore } from 'holdfast/postgres'
-import { bundled } from '../../test/bundled.js'
-import { Remote } from '../../test/cache/remote.js'
+import { bundleProgram } from '../../test/bundle-program.js'
+import { RemoteProcess } from '../../test/cache/remote.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
 import type { Defer, RestingSubject, Sample, SampledSubject } from '../harness/benchmark.js'
@@ -30,7 +30,7 @@ const WAIT_MS_MAX = 90_000
 const POLL_MS = 500
 
 interface Site {
-  readonly processes: Remote<SetProcess>[]
+  readonly processes: RemoteProcess<SetProcess>[]
   /** How many entries have their record in the store. */
   stored(): Promise<number>
 }
@@ -38,8 +38,8 @@ interface Site {
 /** A new server, and processes that are connected to it. */
 async function openSite(way: Way, length: number, defer: Defer): Promise<Site> {
   const { url, stored } = await (way === 'Postgres' ? postgres(defer) : redis(way, defer))
-  const program = await bundled(new URL('../workers/schedule-set.ts', import.meta.url))
-  const processes = Array.from({ length }, () => new Remote<SetProcess>(program, [way, url]))
+  const program = await bundleProgram(new URL('../workers/schedule-set.ts', import.meta.url))
+  const processes = Array.from({ length }, () => new RemoteProcess<SetProcess>(program, [way, url]))
   for (const each of processes) defer(() => each.kill())
   await Promise.all(processes.map((each) => each.call('commands')))
   return { processes, stored }
@@ -121,7 +121,7 @@ export const DUE_SUBJECTS: SampledSubject[] = WAYS.map((way) => ({
 /** Measures the start, and returns the function that measures the rest. */
 async function startAndRest(way: Way, entries: number, defer: Defer): ReturnType<RestingSubject['start']> {
   const site = await openSite(way, 1, defer)
-  const [worker] = site.processes as [Remote<SetProcess>]
+  const [worker] = site.processes as [RemoteProcess<SetProcess>]
   await worker.call('prepare', entries, Date.now() + 43_200_000)
   const emptyBytes = await worker.call('heapBytes')
   await worker.call('watch')

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { request } from 'node:http'
-import { keepAliveTraffic, untilNotListening } from '../../test/servers/keep-alive.js'
+import { startKeepAliveTraffic, waitUntilNotListening } from '../../test/servers/keep-alive.js'
 import { eventually, type Process } from './application.js'
 import type { Shop } from './checkout-cases.js'
 
@@ -33,10 +33,10 @@ export async function checkShutdown(started: Process, { read, write }: Routes): 
   }
   const [slow, stuck] = await Promise.all([begin('slow'), begin('stuck')])
   const cutOff = once(stuck, 'error')
-  const { lastResponse } = await keepAliveTraffic(started.url + read)
+  const { lastResponse } = await startKeepAliveTraffic(started.url + read)
 
   const first = started.terminate()
-  await untilNotListening(started.url)
+  await waitUntilNotListening(started.url)
   const second = started.terminate()
   const [response] = await once(slow.end(JSON.stringify(write.body)), 'response')
   assert.equal(response.resume().statusCode, 201)
@@ -66,7 +66,7 @@ export async function checkJobAtShutdown(
   await eventually('the job ships the order', () => provider.keys['/shipments'].includes(shipment))
 
   const exitCode = started.terminate()
-  await untilNotListening(started.url)
+  await waitUntilNotListening(started.url)
   respond()
   assert.equal(await exitCode, 0)
   const { rows } = await pool.query('select status from orders where id = $1', [id])

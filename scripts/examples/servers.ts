@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import pg from 'pg'
-import { Authority } from '../../test/servers/certificates.js'
+import { CertificateAuthority } from '../../test/servers/certificates.js'
 import { EtcdServer } from '../../test/servers/etcd.js'
 import { KubernetesServer } from '../../test/servers/kubernetes.js'
 import { MongodbServer } from '../../test/servers/mongodb.js'
@@ -24,14 +24,14 @@ export interface Servers {
 }
 
 export async function startServers(): Promise<Servers> {
-  const authority = new Authority()
+  const authority = new CertificateAuthority()
   for (const name of ['server', 'client']) authority.issue(name)
   const servers = await Promise.all([
     PostgresServer.start(),
     MysqlServer.start(),
     MongodbServer.start(),
     EtcdServer.start(),
-    EtcdServer.start(undefined, { args: authority.demandedBy('server'), fetch: authority.fetchAs('client') }),
+    EtcdServer.start(undefined, { args: authority.etcdTlsArgs('server'), fetch: authority.fetchAs('client') }),
     NatsServer.start(),
     KubernetesServer.start(),
     RedisServer.start(),

@@ -10,8 +10,8 @@ import {
   PROGRAMS,
   type ProgramName,
   type Requirement,
+  readProgramVersion,
   versionFolder,
-  versionOf,
 } from '../../test/servers/programs.js'
 import type { Job } from './job.js'
 
@@ -113,7 +113,7 @@ export function linkPrograms(folder: string, paths: Paths): void {
 function versionsOf(wanted: readonly ProgramName[]): string {
   const versions = SERVERS.filter((name) => wanted.includes(name)).flatMap((name) => {
     const path = findProgram(name)
-    return path === undefined ? [] : `${name} ${versionOf(path)}`
+    return path === undefined ? [] : `${name} ${readProgramVersion(path)}`
   })
   return [`node ${process.versions.node}`, ...versions].join(', ')
 }

@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { ROOT } from '../../test/runner/projects.js'
 import type { Summary } from '../../test/runner/summary.js'
-import { missingIn } from '../../test/servers/programs.js'
+import { parseMissingRequirement } from '../../test/servers/programs.js'
 
 interface CommandOptions {
   readonly cwd?: string
@@ -45,7 +45,7 @@ export class Job {
   async check(command: readonly string[], options?: CommandOptions): Promise<void> {
     const start = this.output.length
     const hasPassed = await this.run(command, options)
-    const missing = missingIn(this.output.slice(start))
+    const missing = parseMissingRequirement(this.output.slice(start))
     if (hasPassed) this.summary.passed++
     else if (missing !== undefined) this.summary.unmet.push({ file: `the step ${this.name}`, missing })
     else this.summary.failed.push(`the step ${this.name}`)

@@ -1,6 +1,6 @@
 // Turns the words after `npm test --` into the steps to run, and the test files of each step.
 import { isMysqlSuite, projectOf, testFiles } from '../../test/runner/projects.js'
-import { SUBJECTS, select } from '../../test/runner/selection.js'
+import { SUBJECTS, selectTestFiles } from '../../test/runner/selection.js'
 import { type Size, SOAK_PARTS, soakPartOf } from '../../test/runner/sizes.js'
 import { QUICK, STEPS } from './steps.js'
 import { VERSIONS } from './versions.js'
@@ -71,7 +71,7 @@ function filesOfPart(name: string): string[] {
 }
 
 function filesOfWord(word: string): string[] {
-  const files = word.startsWith('-') ? [] : select(word)
+  const files = word.startsWith('-') ? [] : selectTestFiles(word)
   if (files.length === 0)
     throw new UsageError(`"${word}" is no option, step, engine or feature, and no whole word of a test's path`)
   return files

@@ -10,7 +10,7 @@ export class Gate {
     this.open = resolve
   })
 
-  readonly pass = (): Promise<void> => {
+  readonly wait = (): Promise<void> => {
     this.#arrive()
     return this.#opened
   }

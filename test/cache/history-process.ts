@@ -10,7 +10,7 @@ import { serve } from './remote.js'
 export type Way = 'read-after-write' | 'strong' | 'naive'
 
 /** A read at its start, or a write at its end. The time is in ms of a clock that all processes share. */
-export interface Call {
+export interface RecordedCall {
   readonly way: Way
   readonly id: number
   readonly version: number
@@ -32,10 +32,10 @@ const redis =
   topology === 'cluster' ? new Cluster(nodes) : new Redis(topology === 'sentinel' ? sentinel : { ...nodes[0] })
 redis.on('error', ignore)
 
-const reads: Call[] = []
-const writes: Call[] = []
+const reads: RecordedCall[] = []
+const writes: RecordedCall[] = []
 /** The writes that ended while the store was down. Their invalidations count from `store-up`. */
-let delayed: Call[] | undefined
+let delayed: RecordedCall[] | undefined
 const cache = createCache({
   store: redisCacheStore(redis),
   storeTimeoutMs: 2_000,

@@ -2,13 +2,13 @@
 // that had ended before the read began. A naive cache-aside runs in the same processes, and has to fail.
 import { expect, it, onTestFinished, type TestContext } from 'vitest'
 import { hashSlot } from '../../src/stores/redis/driver/slot.js'
-import { bundled } from '../bundled.js'
-import { cliOrNothing, RedisCluster, RedisReplication, RedisServer, redisCli } from '../servers/redis.js'
+import { bundleProgram } from '../bundle-program.js'
+import { RedisCluster, RedisReplication, RedisServer, redisCli, tryRedisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
-import type { Call, Program } from './history-process.js'
-import { Remote } from './remote.js'
+import type { Program, RecordedCall } from './history-process.js'
+import { RemoteProcess } from './remote.js'
 
-const PROGRAM = await bundled(new URL('history-process.ts', import.meta.url))
+const PROGRAM = await bundleProgram(new URL('history-process.ts', import.meta.url))
 /** How long a reader trusts its epoch. With the 1.2 seconds of `settleOn`, these are the two seconds of the guide. */
 const TRUST_MS = 800
 const WAIT_MS = 90_000
@@ -25,13 +25,13 @@ async function started<Server extends { stop(): Promise<void> }>(starting: Promi
 async function application(topology: string, ports: readonly number[]) {
   const database = await started(RedisServer.start())
   const start = (place: number) => {
-    const remote = new Remote<Program>(PROGRAM, [place, database.port, topology, ...ports])
+    const remote = new RemoteProcess<Program>(PROGRAM, [place, database.port, topology, ...ports])
     onTestFinished(() => remote.kill())
     return remote
   }
   const [first, second] = [start(0), start(1)]
   const both = [first, second]
-  const warm = (one: Remote<Program>) =>
+  const warm = (one: RemoteProcess<Program>) =>
     waitUntil('only hits', async () => (await one.call('readAll')) === 300, WAIT_MS)
   for (const one of both) await warm(one)
 
@@ -52,7 +52,7 @@ async function application(topology: string, ports: readonly number[]) {
 
     const calls = await Promise.all(both.map((one) => one.call('calls')))
     const [reads, writes] = [calls.flatMap((one) => one.reads), calls.flatMap((one) => one.writes)]
-    const overtakes = (write: Call, read: Call) =>
+    const overtakes = (write: RecordedCall, read: RecordedCall) =>
       write.id === read.id && write.way === read.way && write.at < read.at && write.version > read.version
     const old = reads.filter((read) => writes.some((write) => overtakes(write, read)))
     const own = old.filter(({ way }) => way !== 'naive')
@@ -90,16 +90,16 @@ it('in a planned Sentinel failover, no read is old from two seconds after the pr
   const from = now()
   const failOver = () => redisCli(replication.sentinelPorts[0] as number, 'sentinel', 'failover', replication.name)
   await waitUntil('the start of the failover', async () => (await failOver()) === 'OK', WAIT_MS)
-  await waitUntil('the demotion', async () => (await cliOrNothing(primary.port, 'role')).startsWith('slave'), WAIT_MS)
+  await waitUntil('the demotion', async () => (await tryRedisCli(primary.port, 'role')).startsWith('slave'), WAIT_MS)
   await judge(context, replica.port, 'any', from)
 })
 
 it('when a lagging replica takes over in a Cluster, no read is old from two seconds after the move', async (context) => {
   const cluster = await started(RedisCluster.start({ replicas: true }))
   // The node that fails has entries, and another node has their epoch.
-  const meta = await cluster.ownerOf(hashSlot('{meta}'))
-  const key = (await cluster.ownerOf(hashSlot('a'))).port === meta.port ? 'b' : 'a'
-  const { node, replica } = await cluster.shardOf(hashSlot(key))
+  const meta = await cluster.findSlotOwner(hashSlot('{meta}'))
+  const key = (await cluster.findSlotOwner(hashSlot('a'))).port === meta.port ? 'b' : 'a'
+  const { node, replica } = await cluster.findShard(hashSlot(key))
   expect(node.port).not.toBe(meta.port)
   const { write, judge } = await application('cluster', cluster.ports)
   const keys = (server: RedisServer) => redisCli(server.port, 'dbsize')

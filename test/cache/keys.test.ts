@@ -6,7 +6,7 @@ import { describe, expect, expectTypeOf, it } from 'vitest'
 import type { CacheKey, Namespace } from '../../src/cache/index.js'
 import { describeCacheKey, encodeCacheKey } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { captureWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 import { openCache } from './helpers.js'
 
 it('keys of plain data reach the loader as they were, stay apart, and are invalidated by an equal key', async () => {

@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { createCache, type LoadTimeoutError, NotCacheableError } from '../../src/cache/index.js'
 import { describeCacheKey, describeEntryName } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { captureWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 import { range } from './helpers.js'
 
 const TOKEN = 'sess_4f9c1e7ab2d85c3690e1f4a7b8d2c5e6'

@@ -5,7 +5,7 @@ import { expect, it } from 'vitest'
 import type { ChangeHandlers } from '../../src/cache/index.js'
 import { sleep } from '../../src/core/sleep.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { captureWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 import { openCache, range } from './helpers.js'
 
 interface Product {
@@ -21,7 +21,7 @@ async function reportsOf(products: ChangeHandlers[string], message: object = { t
   const cache = openCache({ clock })
   await (await cache.follow(Readable.from([message, message, message]), { products })).done
   await clock.advance(61_000)
-  return [...printed, ...cache.types()]
+  return [...printed, ...cache.eventTypes()]
 }
 
 it.each([

@@ -168,7 +168,7 @@ describe('reads', () => {
     await rows.invalidate(1)
     gate.open()
     await expect(reading).rejects.toBe(table.error)
-    expect([await versionOf(rows.get(2)), rows.stats.staleHits, cache.types()]).toEqual([1, 1, ['load-failed']])
+    expect([await versionOf(rows.get(2)), rows.stats.staleHits, cache.eventTypes()]).toEqual([1, 1, ['load-failed']])
     await clock.advance(4_000)
     await expect(rows.get(2)).rejects.toBe(table.error)
   })
@@ -215,7 +215,7 @@ describe('writes', () => {
     await rows.get(1)
     table.write(1)
     const gate = new Gate()
-    const outer = cache.transaction(() => cache.transaction(() => rows.invalidate(1)).then(gate.pass))
+    const outer = cache.transaction(() => cache.transaction(() => rows.invalidate(1)).then(gate.wait))
     await gate.reached
     expect(await versionOf(rows.get(1))).toBe(2)
     table.write(1)
@@ -227,8 +227,8 @@ describe('writes', () => {
   it('an invalidation that runs after its transaction has ended is sent at once', async () => {
     const { cache, table, rows } = setUp()
     const gate = new Gate()
-    void cache.transaction(new Gate().pass)
-    const [late] = await cache.transaction(async () => [gate.pass().then(() => rows.invalidate(1))])
+    void cache.transaction(new Gate().wait)
+    const [late] = await cache.transaction(async () => [gate.wait().then(() => rows.invalidate(1))])
     await rows.get(1)
     table.write(1)
     gate.open()
@@ -240,7 +240,7 @@ describe('writes', () => {
     const { cache, rows } = setUp({ save: async (_, row) => row, version: (row) => `${row.version}` })
     await rows.get(1)
     const gate = new Gate()
-    void cache.transaction(() => rows.set(1, { id: 1, version: 2, org: 'a' }).then(gate.pass))
+    void cache.transaction(() => rows.set(1, { id: 1, version: 2, org: 'a' }).then(gate.wait))
     await gate.reached
     expect(await versionOf(rows.get(1))).toBe(1)
   })
@@ -252,7 +252,7 @@ describe('writes', () => {
     const gate = new Gate()
     void cache.transaction(() =>
       update('first')
-        .then(gate.pass)
+        .then(gate.wait)
         .then(() => update('second')),
     )
     const other = update('other')
@@ -265,7 +265,7 @@ describe('writes', () => {
   it('invalidate inside a transaction does not wait for the strong lock', async () => {
     const { cache, rows } = setUp({ consistency: 'strong' })
     const gate = new Gate()
-    void rows.update(1, gate.pass)
+    void rows.update(1, gate.wait)
     await gate.reached
     await expect(cache.transaction(() => rows.invalidate(1))).resolves.toBeUndefined()
   })
@@ -281,7 +281,7 @@ describe('writes', () => {
   it('a closed cache refuses calls, but lets a running transaction invalidate', async () => {
     const { cache, rows } = setUp()
     const gate = new Gate()
-    const running = cache.transaction(() => gate.pass().then(() => rows.invalidate(1)))
+    const running = cache.transaction(() => gate.wait().then(() => rows.invalidate(1)))
     await cache[Symbol.asyncDispose]()
     const calls = [rows.get(1), rows.getMany([1]), rows.invalidate(1), rows.clear(), cache.invalidateTag('a')]
     await Promise.all(calls.map((call) => expect(call).rejects.toThrow(ClosedError)))

@@ -5,15 +5,15 @@ import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { holdfast } from '../../bench/cache-races/holdfast.js'
 import { races, runRaces } from '../../bench/cache-races/races.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
-import { bundled } from '../bundled.js'
+import { bundleProgram } from '../bundle-program.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { realSleep, waitUntil } from '../servers/waiting.js'
-import { LONG_MS, openCache, range } from './helpers.js'
+import { LONG_TIMEOUT_MS, openCache, range } from './helpers.js'
 import type { Program } from './process.js'
-import { Remote } from './remote.js'
+import { RemoteProcess } from './remote.js'
 
-const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
+const PROGRAM = await bundleProgram(new URL('process.ts', import.meta.url))
 
 let database: PostgresServer
 let server: RedisServer
@@ -33,8 +33,8 @@ afterAll(async () => {
 
 const load = async (id: number) => (await pool.query('select n from counters where id = $1', [id])).rows[0].n as number
 
-function startProcess(): Remote<Program> {
-  const remote = new Remote<Program>(PROGRAM, [server.port, database.url])
+function startProcess(): RemoteProcess<Program> {
+  const remote = new RemoteProcess<Program>(PROGRAM, [server.port, database.url])
   onTestFinished(() => remote.kill())
   return remote
 }
@@ -61,7 +61,7 @@ async function oldReads(way: Parameters<Program['increment']>[0], id: number, re
 }
 
 it("with 'strong', no read is older than the database, even after a writer is killed", async () => {
-  const options = { consistency: 'strong', load, loadTimeoutMs: LONG_MS } as const
+  const options = { consistency: 'strong', load, loadTimeoutMs: LONG_TIMEOUT_MS } as const
   const counters = openCache({ store: redisCacheStore(redis) }).namespace('strong', options)
   expect(await oldReads('strong', 1, () => counters.get(1))).toBe(0)
 })

@@ -1,6 +1,6 @@
 // Calls the functions of a program that runs in another process, which can be frozen and killed.
 import { type ChildProcess, fork } from 'node:child_process'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { freeze } from '../servers/freezing.js'
 
 type Functions = Record<string, (...args: never[]) => unknown>
@@ -27,7 +27,7 @@ export function serve(functions: Functions): void {
   process.send?.({ id: READY })
 }
 
-export class Remote<Served extends Functions> {
+export class RemoteProcess<Served extends Functions> {
   readonly #child: ChildProcess
   readonly #waiting = new Map<number, (reply: Reply) => void>()
   readonly #ready = this.#reply(READY)
@@ -35,7 +35,7 @@ export class Remote<Served extends Functions> {
 
   /** `program` is a path from `bundled`. */
   constructor(program: string, args: readonly (string | number)[]) {
-    this.#child = fork(program, args.map(String), { env: { ...process.env, ...fastStart() }, execArgv: [] })
+    this.#child = fork(program, args.map(String), { env: { ...process.env, ...fastStartEnv() }, execArgv: [] })
     this.#ready.catch(() => {}) // the first call reports it
     this.#child.on('message', (reply: Reply) => this.#waiting.get(reply.id)?.(reply))
     this.#child.on('exit', () => {

@@ -13,9 +13,9 @@ import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
 import { realSleep, waitUntil } from '../servers/waiting.js'
-import { type Connected, clientKind, clientKinds } from '../stores/redis/clients.js'
-import { topologyKinds } from '../stores/redis/topology-kinds.js'
-import { Gate, LONG_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
+import { type ConnectedClient, clientKinds, getClientKind } from '../stores/redis/clients.js'
+import { topologyClientKinds } from '../stores/redis/topology-kinds.js'
+import { Gate, LONG_TIMEOUT_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
 
 let server: RedisServer
 let oneAddress: RedisServer
@@ -24,42 +24,42 @@ let replication: RedisReplication
 beforeAll(async () => {
   ;[server, oneAddress, cluster, replication] = await Promise.all([
     RedisServer.start(),
-    RedisServer.clustered(),
+    RedisServer.startSingleNodeCluster(),
     RedisCluster.start(),
     RedisReplication.start(),
   ])
 })
 afterAll(() => Promise.all([server, oneAddress, cluster, replication].map((one) => one?.stop())))
 
-const setups: { name: string; connect?: () => Promise<Connected> }[] = [
+const setups: { name: string; connect?: () => Promise<ConnectedClient> }[] = [
   { name: 'the memory store' },
-  { name: 'a Cluster behind one address', connect: () => clientKind('ioredis 6').standalone(oneAddress.port) },
+  { name: 'a Cluster behind one address', connect: () => getClientKind('ioredis 6').standalone(oneAddress.port) },
   ...clientKinds.map((kind) => ({ name: `${kind.name} standalone`, connect: () => kind.standalone(server.port) })),
-  ...topologyKinds.flatMap((kind) => [
+  ...topologyClientKinds.flatMap((kind) => [
     { name: `${kind.name} Cluster`, connect: () => kind.cluster(cluster) },
     { name: `${kind.name} Sentinel`, connect: () => kind.sentinel(replication) },
   ]),
 ]
 
 it('a Cluster counts as down for as long as any primary is unresponsive, so that reads wait for it only once', async () => {
-  const { client, close } = await clientKind('ioredis 6').cluster(cluster)
+  const { client, close } = await getClientKind('ioredis 6').cluster(cluster)
   onTestFinished(close)
   const cache = openCache({ store: redisCacheStore(client, { prefix: 'silent:' }), storeTimeoutMs: 300 })
-  const meta = await cluster.ownerOf(hashSlot('{meta}'))
+  const meta = await cluster.findSlotOwner(hashSlot('{meta}'))
   const silent = cluster.nodes.find(({ port }) => port !== meta.port) as RedisServer
   await silent.freeze()
   onTestFinished(() => silent.thaw())
   expect(await versionOf(cache.namespace('rows').get(1, new Table().load))).toBe(1)
   await realSleep(600)
-  expect(new Set(cache.types())).toEqual(new Set(['store-down']))
+  expect(new Set(cache.eventTypes())).toEqual(new Set(['store-down']))
   silent.thaw()
-  await waitUntil('the end of the outage', () => cache.types().includes('store-up'))
+  await waitUntil('the end of the outage', () => cache.eventTypes().includes('store-up'))
 })
 
 it.each([
-  ['once to a single Redis', 1, () => clientKind('ioredis 6').standalone(server.port)],
-  ['twice to a Cluster', 2, () => clientKind('ioredis 6').cluster(cluster)],
-  ['twice to a Cluster behind one address', 2, () => clientKind('ioredis 6').standalone(oneAddress.port)],
+  ['once to a single Redis', 1, () => getClientKind('ioredis 6').standalone(server.port)],
+  ['twice to a Cluster', 2, () => getClientKind('ioredis 6').cluster(cluster)],
+  ['twice to a Cluster behind one address', 2, () => getClientKind('ioredis 6').standalone(oneAddress.port)],
 ])('the first batch of a transaction and of a follower is sent %s', async (_, times, connect) => {
   const { client, close } = await connect()
   onTestFinished(close)
@@ -78,7 +78,7 @@ it.each([
 })
 
 describe.each(setups)('$name', ({ connect }) => {
-  let connected: Connected | undefined
+  let connected: ConnectedClient | undefined
   beforeAll(async () => {
     connected = await connect?.()
   })
@@ -93,7 +93,7 @@ describe.each(setups)('$name', ({ connect }) => {
     const store = newStore()
     const table = new Table()
     const [cacheA, cacheB] = [openCache({ store }), openCache({ store })]
-    const all = { load: table.load, loadTimeoutMs: LONG_MS, ttlMs: () => 600_000, ...options }
+    const all = { load: table.load, loadTimeoutMs: LONG_TIMEOUT_MS, ttlMs: () => 600_000, ...options }
     return { table, cacheA, cacheB, a: cacheA.namespace('rows', all), b: cacheB.namespace('rows', all) }
   }
   const tags = (row: Row) => [`org ${row.org}`, 'all, {of} them à\n']
@@ -136,7 +136,7 @@ describe.each(setups)('$name', ({ connect }) => {
 
   it('clear drops cached and loading values of its namespace only', async () => {
     const { table, a, b, cacheA } = twoCaches()
-    const other = cacheA.namespace('other', { load: table.load, loadTimeoutMs: LONG_MS })
+    const other = cacheA.namespace('other', { load: table.load, loadTimeoutMs: LONG_TIMEOUT_MS })
     await Promise.all([a.get(1), other.get(1)])
     const gate = table.holdNextLoad()
     const early = a.get(2)
@@ -204,7 +204,7 @@ describe.each(setups)('$name', ({ connect }) => {
     ]
     const keys: CacheKey[] = [...texts, {}, { a: 1 }, { a: '1&b=2' }, { a: 1, b: 2 }, 2n ** 70n]
     const load = async (key: CacheKey) => ({ key, at: new Date(5), none: undefined })
-    const things = openCache({ store: newStore() }).namespace('a:{b}', { load, loadTimeoutMs: LONG_MS })
+    const things = openCache({ store: newStore() }).namespace('a:{b}', { load, loadTimeoutMs: LONG_TIMEOUT_MS })
     await things.getMany(keys)
     expect(await things.getMany(keys)).toStrictEqual(await Promise.all(keys.map(load)))
     expect(things.stats).toMatchObject({ loads: keys.length, hits: keys.length })
@@ -251,7 +251,7 @@ describe.each(setups)('$name', ({ connect }) => {
     const { table, a, b } = twoCaches({ consistency: 'strong' })
     await b.get(1)
     const gate = new Gate()
-    const writing = a.update(1, gate.pass)
+    const writing = a.update(1, gate.wait)
     await gate.reached
     expect(table.write(1)).toEqual(await b.get(1))
     await b.invalidate(1)
@@ -316,7 +316,7 @@ describe.each(setups)('$name', ({ connect }) => {
       const options = { load, save: load, version: (row: { version: number }) => row.version, tags: () => ['all'] }
       const rows = cache.namespace('rows', {
         ...options,
-        loadTimeoutMs: LONG_MS,
+        loadTimeoutMs: LONG_TIMEOUT_MS,
         ...(shapeVersion && { shapeVersion }),
       })
       return { cache, rows, release }
@@ -345,10 +345,15 @@ describe.each(setups)('$name', ({ connect }) => {
 
   describe('the store', () => {
     const name = '{rows:1}'
-    const claim = async (store: CacheBackend, token: string, timeoutMs = LONG_MS) => {
+    const claim = async (store: CacheBackend, token: string, timeoutMs = LONG_TIMEOUT_MS) => {
       const [answer] = await store.claim([{ name, unusable: '' }], token, timeoutMs)
       if (answer?.is !== 'granted') return undefined
-      return { name, ticket: formatTicket(token, answer.atMs), text: '1 text', expiresAtMs: answer.atMs + LONG_MS }
+      return {
+        name,
+        ticket: formatTicket(token, answer.atMs),
+        text: '1 text',
+        expiresAtMs: answer.atMs + LONG_TIMEOUT_MS,
+      }
     }
     const granted = (store: CacheBackend, token: string, timeoutMs?: number) =>
       waitUntil('a ticket', () => claim(store, token, timeoutMs))
@@ -368,7 +373,10 @@ describe.each(setups)('$name', ({ connect }) => {
         (store) =>
           store.invalidate([{ kind: 'replace', name, shape: '', version: '2', tags: [], ttlMs: 1, payload: '' }]),
       ],
-      ['the start of a write', (store) => store.beginWrite({ name, token: 'w', timeoutMs: LONG_MS, lock: false })],
+      [
+        'the start of a write',
+        (store) => store.beginWrite({ name, token: 'w', timeoutMs: LONG_TIMEOUT_MS, lock: false }),
+      ],
       ['the end of a write', (store) => store.invalidate([{ kind: 'end-write', name, token: 'w', keepMarker: false }])],
     ])('revokes a ticket at %s', async (_, revoke) => {
       const store = newStore() as CacheBackend
@@ -379,7 +387,8 @@ describe.each(setups)('$name', ({ connect }) => {
 
     it('lets a lock expire, after which its process cannot release the next lock', async () => {
       const store = newStore() as CacheBackend
-      const lock = (token: string, timeoutMs = LONG_MS) => store.beginWrite({ name, token, timeoutMs, lock: true })
+      const lock = (token: string, timeoutMs = LONG_TIMEOUT_MS) =>
+        store.beginWrite({ name, token, timeoutMs, lock: true })
       await lock('a', 5)
       await waitUntil('the lock', () => lock('b'))
       await store.invalidate([{ kind: 'end-write', name, token: 'a', keepMarker: false }])

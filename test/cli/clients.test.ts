@@ -98,7 +98,7 @@ describe('the installed command', () => {
   /** Runs `ls` against a closed port. A connection error shows that a client was found. */
   async function look(at: Workspace, script: string): Promise<string> {
     const url = `postgres://127.0.0.1:${await freePort()}/x`
-    const { code, stderr } = await at.spawn(process.execPath, [at.file(script), 'ls', '--store', url]).ended
+    const { code, stderr } = await at.spawn(process.execPath, [at.file(script), 'ls', '--store', url]).exited
     expect(code).toBe(69)
     return /check the host and port, and that/.test(stderr) ? 'found' : stderr
   }
@@ -145,6 +145,6 @@ describe('the installed command', () => {
     const list = async () => (await fetch(`http://127.0.0.1:${port}/?data=list`)).text()
     await waitUntil('a lock or an error', async () => demo.stderr() !== '' || (await list()).includes('invoice:42'))
     demo.kill('SIGINT')
-    expect(await demo.ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await demo.exited).toMatchObject({ code: 0, stderr: '' })
   })
 })

@@ -2,7 +2,7 @@
 // and a stand-in for each program of the reader.
 import { mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { createWorkspace, MAIN, type Running, type Workspace } from './harness.js'
+import { CLI_PATH, createWorkspace, type RunningProcess, type Workspace } from './harness.js'
 import { runCliInProcess } from './in-process.js'
 
 const root = new URL('../../', import.meta.url)
@@ -13,20 +13,20 @@ const commentedLines = ['README.md', 'packages/cli/README.md', ...guides.filter(
 const lines = commentedLines.map((line) => line.replace(/ +[#|] .*/, ''))
 
 /** How to tell that a command which keeps running has started. */
-const HAS_STARTED: Record<string, (at: Workspace, running: Running) => unknown> = {
+const HAS_STARTED: Record<string, (at: Workspace, running: RunningProcess) => unknown> = {
   elect: (at) => at.read('started') !== '',
   schedule: async (at) => (await runCliInProcess(at, 'ls', '--json')).stdout.includes('"schedule"'),
   ui: (_, running) => running.stdout().includes('http://localhost:'),
 }
 
-function start(at: Workspace, line: string): Running {
+function start(at: Workspace, line: string): RunningProcess {
   mkdirSync(at.file('bin'))
   for (const program of ['bin/make', ...(line.match(/(?<= \.\/)\S+/g) ?? [])]) {
     writeFileSync(at.file(program), '#!/bin/sh\necho x >> started\n', { mode: 0o755 })
   }
   const args = line.replace(/ --store \S+/, '').replace(/^ui\b/, 'ui --port 0')
   const env = { ...at.env, PATH: `${at.file('bin')}:${at.env.PATH}` }
-  return at.spawn('sh', ['-c', `exec "${process.execPath}" "${MAIN}" ${args}`], env)
+  return at.spawn('sh', ['-c', `exec "${process.execPath}" "${CLI_PATH}" ${args}`], env)
 }
 
 it('the docs have examples of the commands that start a program', () => {
@@ -49,7 +49,7 @@ it.each([...new Set(lines)])('holdfast %s exits with 0', async (line) => {
     await expect.poll(() => hasStarted(at, running), { timeout: 60_000, interval: 200 }).toBe(true)
     running.kill('SIGTERM')
   }
-  const { code, stderr } = await running.ended
+  const { code, stderr } = await running.exited
   expect(code, stderr).toBe(0)
   if (line.startsWith('run ')) expect(at.read('started')).not.toBe('')
 })

@@ -6,18 +6,18 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach, type TestContext } from 'vitest'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { programPath } from '../servers/programs.js'
-import { type Process, processesWith } from '../servers/ps.js'
+import { findProcessesWithEnv, type ProcessInfo } from '../servers/ps.js'
 import { pauseAfterPoll } from '../servers/waiting.js'
 
-export { lives } from '../servers/ps.js'
+export { isProcessAlive } from '../servers/ps.js'
 
-export const MAIN = fileURLToPath(new URL('../../dist/cli/main.js', import.meta.url))
-if (!existsSync(MAIN)) throw new Error('the command line is not built: run `npm run build` first')
+export const CLI_PATH = fileURLToPath(new URL('../../dist/cli/main.js', import.meta.url))
+if (!existsSync(CLI_PATH)) throw new Error('the command line is not built: run `npm run build` first')
 if (existsSync('/etc/holdfast.json')) throw new Error('the tests of the default store would use /etc/holdfast.json')
 
-export interface Result {
+export interface ProcessResult {
   readonly code: number | null
   readonly signal: NodeJS.Signals | null
   readonly stdout: string
@@ -25,11 +25,11 @@ export interface Result {
 }
 
 /** A program that runs. */
-export interface Running {
+export interface RunningProcess {
   readonly pid: number
   readonly stdout: () => string
   readonly stderr: () => string
-  readonly ended: Promise<Result>
+  readonly exited: Promise<ProcessResult>
   write(text: string): void
   /** Ends its standard input. */
   endInput(): void
@@ -45,17 +45,17 @@ export interface Workspace {
   read(name: string): string
   lines(name: string): string[]
   /** Runs `holdfast` on this test's store, to the end. */
-  holdfast(...args: string[]): Promise<Result>
+  holdfast(...args: string[]): Promise<ProcessResult>
   /** Starts `holdfast` on this test's store. */
-  start(...args: string[]): Running
+  start(...args: string[]): RunningProcess
   /** Starts any program here. */
-  spawn(file: string, args: readonly string[], env?: NodeJS.ProcessEnv): Running
+  spawn(file: string, args: readonly string[], env?: NodeJS.ProcessEnv): RunningProcess
   /** Writes a shell script, and returns the command that runs it. */
   script(name: string, text: string): string[]
   /** The environment of the test's processes. */
   readonly env: NodeJS.ProcessEnv
   /** The test's processes, recognized by the folder in their environment. */
-  processes(): Process[]
+  processes(): ProcessInfo[]
 }
 
 const places: string[] = []
@@ -99,7 +99,7 @@ export function createWorkspace(onTestFinished?: OnTestFinished): Workspace {
   const file = (name: string) => join(folder, name)
   const read = (name: string) => (existsSync(file(name)) ? readFileSync(file(name), 'utf8') : '')
   const env: NodeJS.ProcessEnv = {
-    ...fastStart(),
+    ...fastStartEnv(),
     PATH: process.env.PATH,
     HOME: folder,
     HOLDFAST_TEST_FOLDER: folder,
@@ -113,8 +113,8 @@ export function createWorkspace(onTestFinished?: OnTestFinished): Workspace {
     read,
     env,
     lines: (name) => read(name).split('\n').filter(Boolean),
-    holdfast: (...args) => run(process.execPath, [MAIN, ...args]).ended,
-    start: (...args) => run(process.execPath, [MAIN, ...args]),
+    holdfast: (...args) => run(process.execPath, [CLI_PATH, ...args]).exited,
+    start: (...args) => run(process.execPath, [CLI_PATH, ...args]),
     spawn: run,
     script(name, text) {
       writeFileSync(file(name), text)
@@ -124,7 +124,7 @@ export function createWorkspace(onTestFinished?: OnTestFinished): Workspace {
   }
 }
 
-function running(child: ChildProcess): Running {
+function running(child: ChildProcess): RunningProcess {
   let stdout = ''
   let stderr = ''
   child.stdout?.on('data', (data: Buffer) => {
@@ -134,7 +134,7 @@ function running(child: ChildProcess): Running {
     stderr += data
   })
   child.stdin?.on('error', () => {})
-  const ended = new Promise<Result>((resolve, reject) => {
+  const ended = new Promise<ProcessResult>((resolve, reject) => {
     child.once('error', reject)
     // Not 'close': a process that stays behind may keep the streams open. Node reads them before the immediate.
     child.once('exit', (code, signal) =>
@@ -146,7 +146,7 @@ function running(child: ChildProcess): Running {
     pid: child.pid ?? 0,
     stdout: () => stdout,
     stderr: () => stderr,
-    ended,
+    exited: ended,
     write: (text) => void child.stdin?.write(text),
     endInput: () => void child.stdin?.end(),
     kill: (signal) => void child.kill(signal),
@@ -174,7 +174,7 @@ export async function waitUntil<Value>(
 /** A watchdog reports the end of its command before it exits, so it can briefly outlive `holdfast`. */
 export const waitForNoProcess = (at: Workspace) => waitUntil('no process is left', () => at.processes().length === 0)
 
-/** Adds to the options of `fastStart`. */
+/** Adds to the options of `fastStartEnv`. */
 export function addNodeOption(at: Workspace, option: string): void {
   at.env.NODE_OPTIONS = `${at.env.NODE_OPTIONS ?? ''} ${option}`
 }
@@ -185,8 +185,8 @@ export function preload(at: Workspace, code: string): void {
   addNodeOption(at, `--require "${at.file('preload.cjs')}"`)
 }
 
-/** Starts a `run` that holds the key until `letGo`. */
-export async function hold(at: Workspace, key: string, ...options: string[]): Promise<Running> {
+/** Starts a `run` that holds the key until `releaseHolders`. */
+export async function startHolder(at: Workspace, key: string, ...options: string[]): Promise<RunningProcess> {
   const before = at.lines('started').length
   const script = 'echo x >> started; while [ ! -e go ]; do sleep 0.05; done'
   const run = at.start('run', key, ...options, '--', 'sh', '-c', script)
@@ -194,7 +194,7 @@ export async function hold(at: Workspace, key: string, ...options: string[]): Pr
   return run
 }
 
-export const letGo = (at: Workspace): void => writeFileSync(at.file('go'), '')
+export const releaseHolders = (at: Workspace): void => writeFileSync(at.file('go'), '')
 
 export async function waitForWaiter(at: Workspace, key: string, holder: string): Promise<void> {
   const watch = at.start('watch', key, '--json')
@@ -203,30 +203,30 @@ export async function waitForWaiter(at: Workspace, key: string, holder: string):
     return record?.waiters.some((waiter) => waiter.holder === holder)
   })
   watch.kill('SIGKILL')
-  await watch.ended
+  await watch.exited
 }
 
 /** Starts a line of shell on a real terminal, whose output is `stdout`. */
-export const shellOnTerminal = (at: Workspace, line: string, env?: NodeJS.ProcessEnv): Running =>
+export const startShellOnTerminal = (at: Workspace, line: string, env?: NodeJS.ProcessEnv): RunningProcess =>
   at.spawn(programPath('script'), ['-qfec', line, '/dev/null'], env)
 
 /** Starts `holdfast` on a real terminal. `args` is a line of shell. */
-export const onTerminal = (at: Workspace, args: string, env?: NodeJS.ProcessEnv): Running =>
-  shellOnTerminal(at, `"${process.execPath}" "${MAIN}" ${args}`, env)
+export const startOnTerminal = (at: Workspace, args: string, env?: NodeJS.ProcessEnv): RunningProcess =>
+  startShellOnTerminal(at, `"${process.execPath}" "${CLI_PATH}" ${args}`, env)
 
-const processesOf = (folder: string): Process[] => processesWith(`HOLDFAST_TEST_FOLDER=${folder}`)
+const processesOf = (folder: string): ProcessInfo[] => findProcessesWithEnv(`HOLDFAST_TEST_FOLDER=${folder}`)
 
 /**
  * A command that keeps appending its token to the file `beats`. `stubborn` ignores SIGTERM. `busy` never sleeps, so it
  * writes whenever it is scheduled.
  */
-export function beating({ stubborn = false, busy = false } = {}): string[] {
+export function heartbeatCommand({ stubborn = false, busy = false } = {}): string[] {
   const trap = stubborn ? "trap '' TERM; " : ''
   return ['sh', '-c', `${trap}while :; do echo "$HOLDFAST_TOKEN" >> beats; ${busy ? '' : 'sleep 0.05; '}done`]
 }
 
 /** Returns the distinct tokens. Throws if a token follows a higher one, which means two holders at once. */
-export function tokensInTurn(lines: readonly string[]): number[] {
+export function parseOrderedTokens(lines: readonly string[]): number[] {
   const tokens: number[] = []
   for (const line of lines) {
     const token = Number(line)

@@ -3,18 +3,18 @@ import fs from 'node:fs'
 import { createRequire, syncBuiltinESMExports } from 'node:module'
 import { Writable } from 'node:stream'
 import { vi } from 'vitest'
-import { MAIN, type Result, type Workspace } from './harness.js'
+import { CLI_PATH, type ProcessResult, type Workspace } from './harness.js'
 
 // With `import`, vitest would transform the built files.
-const { holdfast }: typeof import('../../src/cli/program.js') = createRequire(MAIN)('./program.js')
+const { holdfast }: typeof import('../../src/cli/program.js') = createRequire(CLI_PATH)('./program.js')
 
 /**
  * Like `at.holdfast`, for a command that exits by itself and starts no program, such as `ls`, `doctor` or a rejected
  * `run`. It replaces this process's arguments, environment, directory and streams, so a concurrent test cannot use it.
  * Nor can a test that has the store's SQLite file open: two drivers in one process release each other's locks.
  */
-export async function runCliInProcess(at: Workspace, ...args: string[]): Promise<Result> {
-  if (process.argv[1] === MAIN) throw new Error('another command is running in this process')
+export async function runCliInProcess(at: Workspace, ...args: string[]): Promise<ProcessResult> {
+  if (process.argv[1] === CLI_PATH) throw new Error('another command is running in this process')
   const output = { stdout: '', stderr: '' }
   const capture = (name: keyof typeof output) => {
     const stream = new Writable({
@@ -40,7 +40,7 @@ export async function runCliInProcess(at: Workspace, ...args: string[]): Promise
   const before = { argv: process.argv, env: { ...process.env }, folder: process.cwd() }
   const warningListeners = process.listeners('warning')
   try {
-    enter({ argv: [process.execPath, MAIN, ...args], env: at.env, folder: at.folder })
+    enter({ argv: [process.execPath, CLI_PATH, ...args], env: at.env, folder: at.folder })
     await holdfast()
     return { code: Number(process.exitCode ?? 0), signal: null, ...output }
   } finally {

@@ -12,9 +12,9 @@ import { once } from '../../src/idempotency/index.js'
 import { createLeases, type LeaseStore, StoreError } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
 import { redisCacheStore, redisRecords, redisStore } from '../../src/stores/redis/index.js'
-import { captureWarnings } from '../core/printed.js'
-import { EtcdServer, enableUsers } from '../servers/etcd.js'
-import { removeFolder, serverFolder } from '../servers/folders.js'
+import { captureWarnings } from '../core/capture-warnings.js'
+import { EtcdServer, enableAuth } from '../servers/etcd.js'
+import { createServerFolder, removeFolder } from '../servers/folders.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
 import { MongodbServer } from '../servers/mongodb.js'
 import { MysqlServer } from '../servers/mysql.js'
@@ -67,13 +67,13 @@ const STORES: Record<string, () => Promise<Refusing>> = {
     return { url: `quorum:${url}/0,${url}/1,${url}/2`, stop }
   },
   ...(process.env.HOLDFAST_SOAK && {
-    mongodb: async () => refusing('mongodb', await MongodbServer.standalone(), '/test'),
+    mongodb: async () => refusing('mongodb', await MongodbServer.startStandalone(), '/test'),
     'Redis Sentinel': async () => refusing('redis+sentinel', await RedisServer.start(), '/main'),
-    'Redis Cluster': async () => refusing('redis+cluster', await RedisServer.clustered()),
+    'Redis Cluster': async () => refusing('redis+cluster', await RedisServer.startSingleNodeCluster()),
     // The full run has this case in stores/kubernetes.test.ts, which has an API server.
     async kubernetes() {
       const server = await KubernetesServer.start()
-      const mount = serverFolder('mount')
+      const mount = createServerFolder('mount')
       for (const [file, text] of Object.entries({ token: PASSWORD, namespace: 'default', 'ca.crt': server.ca }))
         writeFileSync(join(mount, file), text)
       const service = { KUBERNETES_SERVICE_HOST: '127.0.0.1', KUBERNETES_SERVICE_PORT: String(server.port) }
@@ -83,7 +83,7 @@ const STORES: Record<string, () => Promise<Refusing>> = {
   }),
   async etcd() {
     const server = await EtcdServer.start()
-    await enableUsers(server.url)
+    await enableAuth(server.url)
     return refusing('etcd', server)
   },
 }
@@ -115,9 +115,9 @@ describe.each(Object.entries(STORES))('%s refuses the login', (store, start) => 
       const command = at.start(...args)
       // Some commands keep trying after they have reported the refusal. `ui` reports it only on its page.
       const hasTried = () => command.stderr() !== '' || command.stdout().includes('http://localhost:')
-      await Promise.race([command.ended, vi.waitUntil(hasTried, 60_000).catch(() => {})])
+      await Promise.race([command.exited, vi.waitUntil(hasTried, 60_000).catch(() => {})])
       const timer = setTimeout(() => command.kill('SIGKILL'), 1_000)
-      const { code, stdout, stderr } = await command.ended.finally(() => clearTimeout(timer))
+      const { code, stdout, stderr } = await command.exited.finally(() => clearTimeout(timer))
       expect(code, args[0]).not.toBe(0)
       expect(stdout + stderr, args[0]).not.toBe('')
       expect(stdout + stderr, args[0]).not.toContain(PASSWORD)

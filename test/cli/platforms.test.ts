@@ -58,6 +58,6 @@ it('if ui --demo cannot delete its open file, as on Windows, it exits with 0 and
   const demo = at.start('ui', '--demo', '--port', '0')
   const file = await waitUntil('it listens', () => /^sqlite:(.*)\n/.exec(demo.stdout())?.[1])
   demo.kill('SIGINT')
-  expect(await demo.ended).toMatchObject({ code: 0, stderr: '' })
+  expect(await demo.exited).toMatchObject({ code: 0, stderr: '' })
   await waitUntil('the folder is deleted', () => !existsSync(dirname(file)))
 })

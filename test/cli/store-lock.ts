@@ -1,6 +1,6 @@
 // The write lock of a test's SQLite store.
 import { DatabaseSync } from '@photostructure/sqlite'
-import { threadStates } from '../servers/ps.js'
+import { readThreadStates } from '../servers/ps.js'
 import { type Workspace, waitUntil } from './harness.js'
 
 /** Blocks all writes to the store, after any write in progress. Returns the function that allows them again. */
@@ -18,7 +18,7 @@ export async function freezeHolder(at: Workspace, pid: number): Promise<void> {
   const unlock = lockStore(at)
   try {
     process.kill(pid, 'SIGSTOP')
-    await waitUntil('the holder has stopped', () => threadStates(pid).every((state) => state === 'T'))
+    await waitUntil('the holder has stopped', () => readThreadStates(pid).every((state) => state === 'T'))
   } finally {
     unlock()
   }

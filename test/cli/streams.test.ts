@@ -5,13 +5,13 @@ import { afterAll, beforeAll, describe, it } from 'vitest'
 import { requires } from '../servers/programs.js'
 import { RedisServer } from '../servers/redis.js'
 import {
+  CLI_PATH,
   createWorkspace,
-  hold,
-  lives,
-  MAIN,
+  isProcessAlive,
   type OnTestFinished,
-  type Running,
+  type RunningProcess,
   SHORT_TTL,
+  startHolder,
   type Workspace,
   waitUntil,
 } from './harness.js'
@@ -20,7 +20,8 @@ import { freezeHolder } from './store-lock.js'
 const NODE = `"${process.execPath}"`
 
 /** `line` has the arguments and redirections. */
-const startLine = (at: Workspace, line: string): Running => at.spawn('sh', ['-c', `exec ${NODE} "${MAIN}" ${line}`])
+const startLine = (at: Workspace, line: string): RunningProcess =>
+  at.spawn('sh', ['-c', `exec ${NODE} "${CLI_PATH}" ${line}`])
 
 /** Creates the named pipe `pipe`, and returns a non-blocking descriptor for both of its ends. */
 function openPipe(at: Workspace, onTestFinished: OnTestFinished): number {
@@ -64,7 +65,7 @@ it('a text that is larger than a non-blocking pipe arrives whole', async ({ expe
     process.stdout.write(readFileSync('text'))`,
   )
   const writer = at.spawn('sh', ['-c', `exec ${NODE} writer.mjs >pipe`])
-  await waitUntil('the writer has exited', () => read() !== '' && !lives(writer.pid))
+  await waitUntil('the writer has exited', () => read() !== '' && !isProcessAlive(writer.pid))
   expect(read().length).toBe(text.length)
   expect(read()).toBe(text)
 })
@@ -88,7 +89,7 @@ describe.concurrent('while it waits for its turn', () => {
     at.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
     openPipe(at, onTestFinished)
     const [command, key = ''] = words.split(' ')
-    if (command !== 'schedule') await hold(at, key)
+    if (command !== 'schedule') await startHolder(at, key)
     const { pid } = startLine(at, `${words} -- true ${redirection}`)
     await waitUntil('it waits', async () =>
       /waitedMs|"schedule"/.test((await at.holdfast('show', key, '--json')).stdout),
@@ -109,7 +110,10 @@ describe.concurrent('with a full stderr', () => {
     const at = createWorkspace(onTestFinished)
     const fd = openPipe(at, onTestFinished)
     untilItWouldBlock(() => writeSync(fd, Buffer.alloc(4096)))
-    const run = at.spawn('sh', ['-c', `exec 2>pipe; ${prefix} exec ${NODE} "${MAIN}" run k ${options} -- ${command}`])
+    const run = at.spawn('sh', [
+      '-c',
+      `exec 2>pipe; ${prefix} exec ${NODE} "${CLI_PATH}" run k ${options} -- ${command}`,
+    ])
     const pid = await waitUntil('the command runs', () => Number(at.read('pid')) || false)
     const read = readerOf(fd)
     const readUntil = (words: string) => waitUntil(`stderr has "${words}"`, () => read().includes(words))
@@ -128,7 +132,7 @@ describe.concurrent('with a full stderr', () => {
     async ([, command], { onTestFinished }) => {
       const { run, pid, readUntil } = await start(onTestFinished, '--ttl 1h --grace 100ms', { command })
       run.kill('SIGKILL')
-      await waitUntil('the command is killed', () => !lives(pid))
+      await waitUntil('the command is killed', () => !isProcessAlive(pid))
       await readUntil('is gone: stopping its command')
     },
   )
@@ -136,7 +140,7 @@ describe.concurrent('with a full stderr', () => {
   it('the watchdog kills COMMAND if holdfast is frozen', async ({ onTestFinished }) => {
     const { at, run, pid } = await start(onTestFinished, SHORT_TTL.join(' '))
     await freezeHolder(at, run.pid)
-    await waitUntil('the command is killed', () => !lives(pid))
+    await waitUntil('the command is killed', () => !isProcessAlive(pid))
   })
 
   // Without a store, holdfast names the default file before it starts COMMAND.
@@ -152,10 +156,10 @@ describe.concurrent('with a full stderr', () => {
       const { at, run, pid, readUntil } = await start(onTestFinished, SHORT_TTL.join(' '), { prefix })
       at.env.HOLDFAST_STORE = undefined
       await at.holdfast('revoke', 'k')
-      await waitUntil('the command is killed', () => !lives(pid))
+      await waitUntil('the command is killed', () => !isProcessAlive(pid))
       await readUntil('using sqlite:')
       await readUntil('COMMAND was terminated')
-      expect((await run.ended).code).toBe(79)
+      expect((await run.exited).code).toBe(79)
     },
   )
 })
@@ -174,13 +178,13 @@ describe.concurrent('with a closed stdout', () => {
     ['show of an unknown key', 1, ['show', 'k']],
     ['ls', 0, ['ls']],
   ])('%s exits with %i', async ([, code, args], { expect, onTestFinished }) => {
-    const parent = createWorkspace(onTestFinished).spawn(process.execPath, ['-e', PARENT, MAIN, ...args])
-    expect((await parent.ended).code).toBe(code)
+    const parent = createWorkspace(onTestFinished).spawn(process.execPath, ['-e', PARENT, CLI_PATH, ...args])
+    expect((await parent.exited).code).toBe(code)
   })
 })
 
 it('a stdout that rejects every write leaves the exit code of a failed COMMAND', async ({ expect, onTestFinished }) => {
   requires('/dev/full')
   const run = startLine(createWorkspace(onTestFinished), `run k -- sh -c 'exit 3' >/dev/full`)
-  expect((await run.ended).code).toBe(3)
+  expect((await run.exited).code).toBe(3)
 })

@@ -1,13 +1,14 @@
 // The report of `doctor` is wrapped to the width of a terminal, and stays on single lines in a pipe.
 import { expect, it } from 'vitest'
 import { wrapParagraph } from '../../src/cli/wrap.js'
-import { createWorkspace, MAIN, shellOnTerminal, type Workspace, waitUntil } from './harness.js'
+import { CLI_PATH, createWorkspace, startShellOnTerminal, type Workspace, waitUntil } from './harness.js'
 import { runCliInProcess } from './in-process.js'
 
 const COLUMNS = 70
 
 async function linesOnTerminal(at: Workspace, args: string): Promise<string[]> {
-  const { stdout } = await shellOnTerminal(at, `stty cols ${COLUMNS}; "${process.execPath}" "${MAIN}" ${args}`).ended
+  const { stdout } = await startShellOnTerminal(at, `stty cols ${COLUMNS}; "${process.execPath}" "${CLI_PATH}" ${args}`)
+    .exited
   return stdout.split('\r\n')
 }
 

@@ -1,11 +1,11 @@
 // The results of acquire, tryAcquire, hold and tryHold. A failed release never hides the work's outcome (G10, G13).
 import { describe, expect, it } from 'vitest'
 import { LeaseHeldError, LeaseLostError, type LeaseStore, type Released, StoreError } from '../../src/index.js'
-import { gate, setUp, track, watchSignal } from './world.js'
+import { createClientFixture, createGate, track, watchSignal } from './fixture.js'
 
 describe('acquire and tryAcquire', () => {
   it('a lease has its key without the prefix, a grant with the prefix, and a higher token than the last holder', async () => {
-    const { client } = setUp()
+    const { client } = createClientFixture()
     const leases = client({ prefix: 'billing/', holder: 'me' })
     const lease = await leases.acquire('invoice:42')
     expect(lease).toMatchObject({ key: 'invoice:42', token: 1, held: true, remainingMs: 27_000 })
@@ -18,7 +18,7 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('every acquisition has a new claim', async () => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client()
     for (let i = 0; i < 3; i++) await (await leases.acquire('k')).release()
     await leases.acquire('other')
@@ -27,7 +27,7 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('tryAcquire returns null after one attempt if another process holds the key', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     await client().acquire('k')
     expect(await client().tryAcquire('k')).toBeNull()
     expect(net.callsOf('acquire')).toHaveLength(2)
@@ -35,10 +35,10 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('acquire rejects with the holder, its remaining time and the time waited', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     await client({ holder: 'worker-7' }).acquire('k', { ttlMs: 60_000 })
     const waiting = track(client().acquire('k', { waitMs: 3_000 }))
-    await clock.advanceUntil(() => waiting.is() !== 'waiting')
+    await clock.advanceUntil(() => waiting.state() !== 'waiting')
     expect(clock.monoMs()).toBe(4_000)
     expect(waiting.error()).toBeInstanceOf(LeaseHeldError)
     expect(waiting.error()).toMatchObject({ key: 'k', holder: 'worker-7', waitedMs: 3_000 })
@@ -48,12 +48,12 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('an outage is reported as StoreError, never as a taken key', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.always('acquire', { fail: new Error('connection refused') })
     const leases = client()
     const tried = track(leases.tryAcquire('k'))
     const waited = track(leases.acquire('k2', { waitMs: 2_000 }))
-    await clock.advanceUntil(() => waited.is() !== 'waiting' && tried.is() !== 'waiting')
+    await clock.advanceUntil(() => waited.state() !== 'waiting' && tried.state() !== 'waiting')
     for (const { error } of [tried, waited]) {
       expect(error()).toBeInstanceOf(StoreError)
       expect(error()).toMatchObject({ code: 'STORE_ERROR', cause: { message: 'connection refused' } })
@@ -61,10 +61,10 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('a store that hangs does not hang its caller', async () => {
-    const { clock, net, client } = setUp({ givesUp: false })
+    const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
     net.hang()
     const tried = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
-    await clock.advanceUntil(() => tried.is() !== 'waiting')
+    await clock.advanceUntil(() => tried.state() !== 'waiting')
     expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
     expect(clock.monoMs()).toBe(2_000) // one attempt, and once more at once for the lost reply
   })
@@ -73,29 +73,29 @@ describe('acquire and tryAcquire', () => {
     ['its reply was lost', { dropAfter: 'error' }, 'held'],
     ['the request was lost, without a word', { dropBefore: true }, 'free'],
   ] as const)('once %s, the outcome stays unknown even if a repeat was not applied (G13)', async (_, fault, state) => {
-    const { clock, memory, net, client } = setUp()
+    const { clock, memory, net, client } = createClientFixture()
     net.next('acquire', fault, ...Array(20).fill({ dropBefore: 'error' }))
     const tried = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
     const waited = track(client().acquire('k', { waitMs: 2_000 }))
     net.next('withdraw', { dropBefore: 'error' })
-    await clock.advanceUntil(() => tried.is() !== 'waiting')
+    await clock.advanceUntil(() => tried.state() !== 'waiting')
     expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause: { outcome: 'none' } })
     expect((await memory.inspect('k'))?.state ?? 'free').toBe(state)
-    await clock.advanceUntil(() => waited.is() !== 'waiting')
+    await clock.advanceUntil(() => waited.state() !== 'waiting')
     expect(waited.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' }) // a new claim, without unanswered requests
   })
 
   it('after a lost reply the outcome stays unknown for the whole wait (G13)', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.next('acquire', { dropAfter: 'error' }, ...Array(20).fill({ dropBefore: 'error' }))
     const waited = track(client().acquire('k', { waitMs: 2_000 }))
-    await clock.advanceUntil(() => waited.is() !== 'waiting')
+    await clock.advanceUntil(() => waited.state() !== 'waiting')
     expect(net.callsOf('acquire').length).toBeGreaterThan(3)
     expect(waited.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
   })
 
   it('a permanent error after a lost reply ends the wait as permanent and unknown (G13)', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const permanent = new StoreError('a right is missing', { outcome: 'none', permanent: true })
     net.next('acquire', { dropAfter: 'error' }, { fail: permanent })
     const waited = track(client().acquire('k', { waitMs: 60_000 }))
@@ -104,18 +104,18 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('a grant that arrives after the attempt has ended leaves the outcome unknown (G13)', async () => {
-    const { clock, net, client } = setUp({ givesUp: false })
+    const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
     net.next('acquire', { delayAfterMs: 900 }, { delayBeforeMs: 300, dropBefore: 'error' })
     const tried = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
-    await clock.advanceUntil(() => tried.is() !== 'waiting')
+    await clock.advanceUntil(() => tried.state() !== 'waiting')
     expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
   })
 
   it('a grant that arrives after its deadline ends the attempt with an unknown outcome (G13)', async () => {
-    const { clock, net, client } = setUp({ givesUp: false })
+    const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
     net.always('acquire', { delayAfterMs: 950 })
     const tried = track(client().tryAcquire('k', { ttlMs: 1_000, marginMs: 100, callTimeoutMs: 2_000, renew: false }))
-    await clock.advanceUntil(() => tried.is() !== 'waiting')
+    await clock.advanceUntil(() => tried.state() !== 'waiting')
     expect(tried.error()).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'unknown',
@@ -126,7 +126,7 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('a token that is not a safe integer is refused, and the claim is withdrawn', async () => {
-    const { clock, memory, net, client } = setUp()
+    const { clock, memory, net, client } = createClientFixture()
     const leases = client({
       store: { ...net, acquire: async (request) => ({ ...(await memory.acquire(request)), token: 2 ** 53 }) as never },
     })
@@ -138,7 +138,7 @@ describe('acquire and tryAcquire', () => {
   })
 
   it('the store gets meta as it was at the time of the call', async () => {
-    const { memory, client } = setUp()
+    const { memory, client } = createClientFixture()
     const meta = { job: 'nightly', parts: [1, 2] }
     const asked = client().acquire('k', { meta })
     meta.job = 'changed'
@@ -149,7 +149,7 @@ describe('acquire and tryAcquire', () => {
 
 describe('release', () => {
   it('repeated calls of release share one command and one result', async () => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const lease = await client().acquire('k')
     const answers = await Promise.all([lease.release(), lease.release(), lease[Symbol.asyncDispose]()])
     expect(answers[0]).toBe(answers[1])
@@ -158,7 +158,7 @@ describe('release', () => {
   })
 
   it("a release from the lease's own abort listener sends no second command", async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     const inner: Promise<Released>[] = []
@@ -175,26 +175,26 @@ describe('release', () => {
   })
 
   it("a release from the lease's own abort listener causes no second handover", async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     const [first, second] = [track(leases.acquire('k')), track(leases.acquire('k'))]
     lease.signal.addEventListener('abort', () => void lease.release())
     await lease.release()
     await clock.settle()
-    expect([first.is(), second.is()]).toEqual(['resolved', 'waiting'])
+    expect([first.state(), second.state()]).toEqual(['resolved', 'waiting'])
     await first.value().release()
     await clock.settle()
-    expect(second.is()).toBe('resolved')
+    expect(second.state()).toBe('resolved')
     expect(net.callsOf('acquire')).toHaveLength(3)
   })
 
   it('a release times out without rejecting, and the ttl frees the key', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 10_000 })
     net.hang()
     const released = track(lease.release())
-    await clock.advanceUntil(() => released.is() !== 'waiting')
+    await clock.advanceUntil(() => released.state() !== 'waiting')
     expect(clock.monoMs()).toBeLessThanOrEqual(1_000 + 1_250)
     expect(released.value()).toMatchObject({ is: 'unknown', cause: { code: 'STORE_ERROR' } })
     await clock.advance(10_000)
@@ -203,7 +203,7 @@ describe('release', () => {
   })
 
   it('an unconfirmed release continues in the background and frees the key before its ttl', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 60_000 })
     net.next('release', { dropBefore: 'error' })
     expect(await lease.release()).toMatchObject({ is: 'unknown' })
@@ -212,7 +212,7 @@ describe('release', () => {
   })
 
   it('release reports a lease that the store had already ended', async () => {
-    const { client, net } = setUp()
+    const { client, net } = createClientFixture()
     const store: LeaseStore = { ...net, release: async () => ({ is: 'lost', reason: 'taken' }) }
     const lease = await client({ store }).acquire('k')
     expect(await lease.release()).toEqual({ is: 'lost', reason: 'taken' })
@@ -221,7 +221,7 @@ describe('release', () => {
 
 describe('hold', () => {
   it('hold runs the work under the lease, releases it and returns the value', async () => {
-    const { client, holder } = setUp()
+    const { client, readHolder: holder } = createClientFixture()
     const leases = client()
     const value = await leases.hold('k', { ttlMs: 5_000 }, async (lease) => {
       expect([lease.held, await holder('k')]).toEqual([true, 'process-1'])
@@ -232,7 +232,7 @@ describe('hold', () => {
   })
 
   it("hold rejects with the work's own error, even if the release fails", async () => {
-    const { clock, net, client, eventsOf } = setUp()
+    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture()
     const leases = client()
     const mine = new Error('mine')
     await expect(leases.hold('k', () => Promise.reject(mine))).rejects.toBe(mine)
@@ -254,8 +254,8 @@ describe('hold', () => {
     async (how) => {
       const mine = new RangeError('mine')
       const outcome = how === 'returned' ? { is: 'returned', value: 42 } : { is: 'threw', error: mine }
-      const { clock, client } = setUp()
-      const work = gate()
+      const { clock, client } = createClientFixture()
+      const work = createGate()
       const held = track(
         client().hold('k', { ttlMs: 1_000, renew: false }, async () => {
           await work.promise
@@ -264,7 +264,7 @@ describe('hold', () => {
         }),
       )
       await clock.advance(2_000)
-      expect(held.is()).toBe('waiting') // hold waits for the work even after a loss
+      expect(held.state()).toBe('waiting') // hold waits for the work even after a loss
       work.open()
       await clock.settle()
       expect(held.error()).toBeInstanceOf(LeaseLostError)
@@ -273,7 +273,7 @@ describe('hold', () => {
   )
 
   it("if the work throws its signal's reason, hold rejects with that error and sets no outcome", async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     let reason: unknown
     const held = track(
       client().hold('k', { ttlMs: 1_000, renew: false }, async ({ signal }) => {
@@ -288,7 +288,7 @@ describe('hold', () => {
   })
 
   it('hold also rejects for a loss that only the release reveals', async () => {
-    const { client, net } = setUp()
+    const { client, net } = createClientFixture()
     const store: LeaseStore = { ...net, release: async () => ({ is: 'lost', reason: 'taken' }) }
     await expect(client({ store }).hold('k', () => 'done')).rejects.toMatchObject({
       code: 'LEASE_LOST',
@@ -298,7 +298,7 @@ describe('hold', () => {
   })
 
   it('hold does not run the work without the lease', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     await client().acquire('k')
     let ran = 0
     const held = track(client().hold('k', { waitMs: 100 }, () => ran++))
@@ -310,7 +310,7 @@ describe('hold', () => {
 
 describe('tryHold', () => {
   it('tryHold runs the work if the key is free, and otherwise names the holder', async () => {
-    const { client } = setUp()
+    const { client } = createClientFixture()
     const leases = client()
     expect(await leases.tryHold('k', () => 42)).toEqual({ held: true, value: 42 })
     expect(await leases.tryHold('k', () => undefined)).toEqual({ held: true, value: undefined })
@@ -322,7 +322,7 @@ describe('tryHold', () => {
   })
 
   it("tryHold rejects with the work's error or with the loss, as hold does", async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const mine = new Error('mine')
     await expect(leases.tryHold('k', () => Promise.reject(mine))).rejects.toBe(mine)

@@ -1,11 +1,11 @@
 // `adopt` continues a lease from its grant alone, in the same process or in another one.
 import { describe, expect, it } from 'vitest'
 import { LeaseLostError, StoreError } from '../../src/index.js'
-import { setUp, track, watchSignal } from './world.js'
+import { createClientFixture, track, watchSignal } from './fixture.js'
 
 describe('adopt', () => {
   it('a grant that travelled as JSON is adopted with its key, token and claim, and is renewed', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const given = await client({ prefix: 'p/' }).acquire('k', { ttlMs: 2_000, renew: false })
     await clock.advance(1_000)
     const lease = await client({ prefix: 'p/' }).adopt(JSON.parse(JSON.stringify(given.grant)), { ttlMs: 2_000 })
@@ -19,7 +19,7 @@ describe('adopt', () => {
   })
 
   it('a detached lease sends nothing, at its deadline or at its release (G5)', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const given = await client().acquire('k', { ttlMs: 2_000, waitMs: 0 })
     net.hang('renew')
     await clock.advance(1_100)
@@ -36,7 +36,7 @@ describe('adopt', () => {
   })
 
   it('the deadline of an adopted lease counts from when its renewal was sent', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const { grant } = await client().acquire('k', { ttlMs: 2_000, renew: false })
     net.next('renew', { delayAfterMs: 200 })
     const lease = await clock.advanceUntil(client().adopt(grant, { ttlMs: 2_000 }))
@@ -44,7 +44,7 @@ describe('adopt', () => {
   })
 
   it('adopt rejects with the reason if the lease has ended', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const released = await leases.acquire('a')
     await released.release()
@@ -57,7 +57,7 @@ describe('adopt', () => {
   })
 
   it('adopt rejects with StoreError and leaves the lease alone if the store does not answer', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const { grant } = await client().acquire('k')
     net.next('renew', { dropBefore: true })
     const adopting = track(client().adopt(grant, { callTimeoutMs: 2_000 }))
@@ -68,7 +68,7 @@ describe('adopt', () => {
   })
 
   it('adopt rejects if the answer arrives after the deadline', async () => {
-    const { clock, net, client } = setUp({ givesUp: false })
+    const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
     const { grant } = await client().acquire('k', { ttlMs: 60_000 })
     net.next('renew', { delayAfterMs: 950 })
     const adopting = track(client().adopt(grant, { ttlMs: 1_000, marginMs: 100, renew: false, callTimeoutMs: 2_000 }))
@@ -77,7 +77,7 @@ describe('adopt', () => {
   })
 
   it('an adopted lease aborts its signal when it is revoked', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const { grant } = await client().acquire('k', { renew: false })
     const lease = await client().adopt(grant, { ttlMs: 10_000 })
     const seen = watchSignal(lease, clock)
@@ -97,19 +97,19 @@ describe('adopt', () => {
     ['grant.claim', { key: 'p/k', token: 1, claim: '', holder: 'h' }],
     ['holder', { key: 'p/k', token: 1, claim: 'c', holder: 7 }],
   ])('adopt refuses a bad %s before anything is sent', async (option, grant) => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const adopting = client({ prefix: 'p/' }).adopt(grant as never)
     await expect(adopting).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option })
     expect(net.calls).toEqual([])
   })
 
   it.each([{}, { prefix: 'p/' }])('adopt advises passing lease.grant in place of a lease, with %j', async (options) => {
-    const leases = setUp().client(options)
+    const leases = createClientFixture().client(options)
     await expect(leases.adopt((await leases.acquire('k')) as never)).rejects.toThrow('pass lease.grant')
   })
 
   it('adopt rejects with an unknown outcome if the store cannot tell whether it renewed the lease', async () => {
-    const { memory, client, holder } = setUp()
+    const { memory, client, readHolder: holder } = createClientFixture()
     const { grant } = await client().acquire('k')
     const cause = new StoreError('no majority answered', { outcome: 'unknown' })
     const adopting = client({ store: { ...memory, renew: async () => [{ is: 'unknown', cause }] } }).adopt(grant)

@@ -1,7 +1,7 @@
 // A wait that ends between two holders of one client blames whatever took most of it: the key or the store (G13).
 import { expect, it } from 'vitest'
 import type { AcquireOptions, Lease } from '../../src/index.js'
-import { setUp } from './world.js'
+import { createClientFixture } from './fixture.js'
 
 const codeOf = (call: Promise<unknown>): Promise<unknown> => call.catch(({ code }) => code)
 
@@ -11,7 +11,7 @@ it.each<[string, AcquireOptions, (lease: Lease) => unknown]>([
   ['is detached', {}, (lease) => lease.detach()],
   ['reaches its maxHoldMs', { maxHoldMs: 995 }, () => {}],
 ])('a wait that ends just after the lease %s gets LeaseHeldError', async (_, options, end) => {
-  const { clock, net, client } = setUp()
+  const { clock, net, client } = createClientFixture()
   const leases = client()
   const lease = await leases.acquire('k', options)
   net.always('any', { delayBeforeMs: 10 })
@@ -23,7 +23,7 @@ it.each<[string, AcquireOptions, (lease: Lease) => unknown]>([
 })
 
 it('waits that are spent on a store that hangs since a release get StoreError', async () => {
-  const { clock, net, client } = setUp()
+  const { clock, net, client } = createClientFixture()
   const leases = client()
   const wait = () => codeOf(leases.acquire('k', { waitMs: 1_000 }))
   const lease = await leases.acquire('k')
@@ -37,7 +37,7 @@ it('waits that are spent on a store that hangs since a release get StoreError', 
 })
 
 it('a wait that ends just after a hung store has cost the lease gets StoreError', async () => {
-  const { clock, net, client } = setUp()
+  const { clock, net, client } = createClientFixture()
   const leases = client({ waitMs: 27_500 })
   await leases.acquire('k')
   net.hang()

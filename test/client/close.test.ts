@@ -2,11 +2,11 @@
 // ttl (G12). An idle client does not keep the process alive (G9).
 import { describe, expect, it } from 'vitest'
 import { ClosedError, DrainTimeoutError, type Lease, StoreError } from '../../src/index.js'
-import { gate, setUp, track, watchSignal } from './world.js'
+import { createClientFixture, createGate, track, watchSignal } from './fixture.js'
 
 describe('close', () => {
   it('closing an idle client closes its store once, however often close is called', async () => {
-    const { memory, client } = setUp()
+    const { memory, client } = createClientFixture()
     let closes = 0
     const store = {
       ...memory,
@@ -22,7 +22,7 @@ describe('close', () => {
   })
 
   it('close rejects waiting callers and later calls', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const other = await client().acquire('k')
     const leases = client()
     const waiting = [1, 2, 3].map(() => track(leases.acquire('k')))
@@ -39,7 +39,7 @@ describe('close', () => {
   })
 
   it('a closed client sends nothing', async () => {
-    const { clock, net, client, eventsOf } = setUp()
+    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture()
     const leases = client()
     await leases.acquire('k').then((lease) => {
       net.always('any', { dropBefore: 'error' })
@@ -56,7 +56,7 @@ describe('close', () => {
     ['released', {}],
     ['kept taken by minHoldMs', { minHoldMs: 20_000 }],
   ])('close ends at once if the pool was closed first and a lease cannot be %s', async (_, options) => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     let isOpen = true
     const ask = <Answer>(answer: () => Promise<Answer>) =>
       isOpen ? answer() : Promise.reject(new StoreError('the pool has ended', { outcome: 'none', permanent: true }))
@@ -75,13 +75,13 @@ describe('close', () => {
     isOpen = false
     const closing = track(leases.close())
     await clock.advance(100)
-    expect([held.is(), closing.is()]).toEqual(['resolved', 'resolved'])
+    expect([held.state(), closing.state()]).toEqual(['resolved', 'resolved'])
   })
 
   it('close aborts the work, renews until it has ended, then releases', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const leases = client()
-    const work = gate()
+    const work = createGate()
     let reason: unknown
     const held = track(
       leases.hold('k', { ttlMs: 1_000 }, async (lease) => {
@@ -95,17 +95,17 @@ describe('close', () => {
     const closing = track(leases.close())
     await clock.advance(3_000)
     expect(reason).toMatchObject({ code: 'LEASE_LOST', reason: 'closing' })
-    expect([closing.is(), await holder('k')]).toEqual(['waiting', 'process-1'])
+    expect([closing.state(), await holder('k')]).toEqual(['waiting', 'process-1'])
     expect(net.callsOf('renew').length).toBeGreaterThan(4)
     work.open()
     await clock.settle()
     expect(held.value()).toBe(true)
-    expect([closing.is(), await holder('k')]).toEqual(['resolved', undefined])
+    expect([closing.state(), await holder('k')]).toEqual(['resolved', undefined])
     expect(clock.keepsAlive).toBe(false)
   })
 
   it('after drainMs, close names the overdue keys and leaves them to their ttl', async () => {
-    const { clock, memory, net, client } = setUp()
+    const { clock, memory, net, client } = createClientFixture()
     const leases = client({ drainMs: 2_000, prefix: 'p/' })
     const stuck = await leases.acquire('stuck', { ttlMs: 1_000 })
     const seen = watchSignal(stuck, clock)
@@ -129,7 +129,7 @@ describe('close', () => {
   })
 
   it('an overdue lease is left to its ttl even if it has a request in flight', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client({ drainMs: 2_000 })
     const stuck = await leases.acquire('stuck', { ttlMs: 5_000 })
     net.hang('renew')
@@ -137,14 +137,14 @@ describe('close', () => {
     const closing = track(leases.close())
     await clock.advance(2_000)
     expect(closing.error()).toBeInstanceOf(DrainTimeoutError)
-    expect(renewal.is()).toBe('rejected')
+    expect(renewal.state()).toBe('rejected')
     await stuck.release()
     await clock.advance(20_000)
     expect(net.callsOf('withdraw')).toEqual([])
   })
 
   it("the drainMs of close overrides the client's, and is checked", async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client({ drainMs: 100_000 })
     await leases.acquire('k')
     await expect(leases.close({ drainMs: -1 })).rejects.toMatchObject({ option: 'drainMs', value: -1 })
@@ -155,20 +155,20 @@ describe('close', () => {
   })
 
   it('close waits for a release in flight, up to a limit', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client({ drainMs: 1_000 })
     const lease = await leases.acquire('k', { ttlMs: 30_000 })
     net.hang('release')
     void lease.release()
     const closing = track(leases.close())
     await clock.advance(999)
-    expect(closing.is()).toBe('waiting')
+    expect(closing.state()).toBe('waiting')
     await clock.advance(2_001)
-    expect(closing.is()).toBe('resolved') // the holder released it, so no work is overdue
+    expect(closing.state()).toBe('resolved') // the holder released it, so no work is overdue
   })
 
   it('close waits for withdrawals, at most for drainMs', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client({ drainMs: 3_000 })
     net.hang('acquire')
     void leases.acquire('k').catch(() => {})
@@ -176,19 +176,19 @@ describe('close', () => {
     net.always('withdraw', { fail: new Error('down') })
     const closing = track(leases.close())
     await clock.advance(1_000)
-    expect(closing.is()).toBe('waiting')
+    expect(closing.state()).toBe('waiting')
     net.heal()
     await clock.advance(1_000)
-    expect(closing.is()).toBe('resolved')
+    expect(closing.state()).toBe('resolved')
     expect(net.callsOf('withdraw').at(-1)?.state).toBe('answered')
   })
 
   it('close ends even if closing the store hangs', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const never = client({ store: { ...net, close: () => new Promise(() => {}) }, closeStore: true, drainMs: 1_000 })
     const closing = track(never.close())
     await clock.advance(3_000)
-    expect(closing.is()).toBe('resolved')
+    expect(closing.state()).toBe('resolved')
     const failing = client({
       store: {
         ...net,
@@ -202,7 +202,7 @@ describe('close', () => {
   })
 
   it('adopt rejects if the client closes meanwhile', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const { grant } = await client().acquire('k', { renew: false })
     const leases = client()
     net.next('renew', { delayAfterMs: 100 })
@@ -218,7 +218,7 @@ describe('close', () => {
 
 describe('timers of a client', () => {
   it('an unused client has no timer, and an idle one lets the process exit', async () => {
-    const { clock, client } = setUp({ givesUp: false })
+    const { clock, client } = createClientFixture({ enforcesTimeouts: false })
     const leases = client()
     expect(clock.pending).toBe(0)
     const lease = await leases.acquire('k', { ttlMs: 3_600_000 })
@@ -231,7 +231,7 @@ describe('timers of a client', () => {
   })
 
   it('10,000 short leases with a ttl of an hour leave no timers', async () => {
-    const { clock, client } = setUp({ givesUp: false })
+    const { clock, client } = createClientFixture({ enforcesTimeouts: false })
     const leases = client()
     for (let i = 0; i < 10_000; i++) await leases.hold(`k${i % 100}`, { ttlMs: 3_600_000 }, () => i)
     expect([clock.pending <= 1, clock.keepsAlive]).toEqual([true, false])
@@ -240,17 +240,17 @@ describe('timers of a client', () => {
   })
 
   it('1,000 held leases share one timer', async () => {
-    const { clock, client } = setUp({ givesUp: false })
+    const { clock, client } = createClientFixture({ enforcesTimeouts: false })
     const leases = client()
     for (let i = 0; i < 1_000; i++) await leases.acquire(`k${i}`)
     expect(clock.pending).toBe(1)
   })
 
   it('a wait keeps the process alive until it has its answer', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 2_000 })
     const waiting = track(client().acquire('k', { waitMs: Number.POSITIVE_INFINITY }))
-    while (waiting.is() === 'waiting') {
+    while (waiting.state() === 'waiting') {
       expect(clock.keepsAlive).toBe(true)
       await clock.advance(100)
     }

@@ -1,15 +1,15 @@
 // `coalesce`: callers share the result of one run. A caller that arrives during a run gets the next one.
 import { describe, expect, it } from 'vitest'
 import { LeaseHeldError, noRetry } from '../../src/index.js'
-import { asyncStorage } from '../async-storage.js'
-import { gate, setUp, track } from './world.js'
+import { createAsyncStorage } from '../async-storage.js'
+import { createClientFixture, createGate, track } from './fixture.js'
 
 describe('coalesce', () => {
   it('one run serves all callers that arrived before it started, and later callers get the next', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 1_000 })
     const leases = client()
-    const works = [gate<string>(), gate<string>()]
+    const works = [createGate<string>(), createGate<string>()]
     let runs = 0
     const work = () => works[runs++]?.promise
     const early = Array.from({ length: 100 }, () => track(leases.coalesce('k', work)))
@@ -19,7 +19,7 @@ describe('coalesce', () => {
     works[0]?.open('first')
     await clock.advance(100)
     expect(early.every(({ value }) => value() === 'first')).toBe(true)
-    expect([runs, later[0]?.is()]).toEqual([2, 'waiting'])
+    expect([runs, later[0]?.state()]).toEqual([2, 'waiting'])
     works[1]?.open('second')
     await clock.advance(100)
     expect(later.map(({ value }) => value())).toEqual(['second', 'second'])
@@ -27,14 +27,14 @@ describe('coalesce', () => {
   })
 
   it('runs for different keys are independent', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const both = Promise.all(['a', 'b'].map((key) => leases.coalesce(key, ({ key: name }) => name)))
     expect(await clock.advanceUntil(both)).toEqual(['a', 'b'])
   })
 
   it('all callers of a run get its error, and later callers do not', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const mine = new Error('mine')
     const all = [1, 2, 3].map(() => track(leases.coalesce('k', () => Promise.reject(mine))))
@@ -44,9 +44,9 @@ describe('coalesce', () => {
   })
 
   it("a caller's signal ends only its own wait", async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
-    const work = gate<number>()
+    const work = createGate<number>()
     const controller = new AbortController()
     const leaving = track(leases.coalesce('k', { signal: controller.signal }, () => work.promise))
     const staying = track(leases.coalesce('k', () => work.promise))
@@ -54,14 +54,14 @@ describe('coalesce', () => {
     const why = new Error('mine')
     controller.abort(why)
     await clock.settle()
-    expect([leaving.error(), staying.is()]).toEqual([why, 'waiting'])
+    expect([leaving.error(), staying.state()]).toEqual([why, 'waiting'])
     work.open(1)
     await clock.settle()
     expect(staying.value()).toBe(1)
   })
 
   it('each caller waits for its own waitMs', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const leases = client()
     for (const [key, first, second] of [
       ['a', 100, 10_000],
@@ -79,7 +79,7 @@ describe('coalesce', () => {
   })
 
   it('each caller follows its own retry policy', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 1_000 })
     const leases = client()
     const patient = track(leases.coalesce('k', () => 'done'))
@@ -90,7 +90,7 @@ describe('coalesce', () => {
   })
 
   it('callers of coalesce do not count towards maxLocalWaiters', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 1_000 })
     const leases = client({ maxLocalWaiters: 1 })
     const all = Array.from({ length: 10 }, () => track(leases.coalesce('k', () => 'done')))
@@ -98,11 +98,11 @@ describe('coalesce', () => {
     const alone = track(leases.acquire('k'))
     await clock.advance(1_001)
     expect(all.every(({ value }) => value() === 'done')).toBe(true)
-    expect(alone.is()).toBe('resolved')
+    expect(alone.state()).toBe('resolved')
   })
 
   it('a run is cancelled when its last caller leaves, and a later caller starts a new one', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 60_000 })
     const leases = client()
     const controllers = [new AbortController(), new AbortController()]
@@ -111,14 +111,14 @@ describe('coalesce', () => {
     for (const controller of controllers) controller.abort(new Error('mine'))
     const fresh = track(leases.coalesce('k', () => 'fresh'))
     await clock.settle()
-    expect(all.map(({ is }) => is())).toEqual(['rejected', 'rejected'])
+    expect(all.map(({ state: is }) => is())).toEqual(['rejected', 'rejected'])
     await memory.revoke('k', { force: true })
     await clock.advance(1_000)
     expect(fresh.value()).toBe('fresh')
   })
 
   it('running work is aborted when its last caller leaves', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const controller = new AbortController()
     let reason: unknown
     const all = client().coalesce('k', { signal: controller.signal }, async ({ signal }) => {
@@ -141,9 +141,9 @@ it.each([
 ] as const)(
   'behind %s (local handover: %s), the work runs in the async context of a caller that waits',
   async (method, localHandover) => {
-    const { clock, client, sleep } = setUp({ localHandover })
+    const { clock, client, sleep } = createClientFixture({ localHandover })
     const leases = client()
-    const requests = asyncStorage<string>()
+    const requests = createAsyncStorage<string>()
     const work = () => sleep(100).then(() => requests.getStore())
     void requests.run('earlier', () => leases[method as 'hold']('k', work))
     if (!localHandover) await clock.settle()

@@ -2,13 +2,13 @@
 // must not extend its deadline.
 import { describe, expect, it } from 'vitest'
 import { LeaseLostError } from '../../src/index.js'
-import { setUp, track, watchSignal } from './world.js'
+import { createClientFixture, track, watchSignal } from './fixture.js'
 
 const manual = { ttlMs: 1_000, marginMs: 100, renew: false }
 
 describe('the deadline', () => {
   it('the deadline is the time of sending plus the ttl minus the margin', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.next('acquire', { delayAfterMs: 50 })
     const lease = await clock.advanceUntil(client().acquire('k', manual))
     expect(lease.remainingMs).toBe(850)
@@ -25,7 +25,7 @@ describe('the deadline', () => {
   })
 
   it('after a lost reply, the deadline counts from the repeated request', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.next('acquire', { dropAfter: true })
     const lease = await clock.advanceUntil(client().acquire('k', { ...manual, callTimeoutMs: 100 }))
     const [first, second] = net.callsOf('acquire')
@@ -35,7 +35,7 @@ describe('the deadline', () => {
   })
 
   it('after a renewal, the deadline counts from when that renewal was sent', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', manual)
     await clock.advance(500)
     net.next('renew', { delayAfterMs: 100 })
@@ -44,7 +44,7 @@ describe('the deadline', () => {
   })
 
   it('the deadline uses the smaller of the requested and the granted ttl', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const granting = (ttlMs: number) =>
       client({
         store: {
@@ -62,17 +62,17 @@ describe('the deadline', () => {
   })
 
   it('the store keeps others out for the whole margin after the deadline', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k', { ...manual, marginMs: 300 })
     const seen = watchSignal(lease, clock)
     const next = track(client().acquire('k', { waitMs: 5_000 }))
-    await clock.advanceUntil(() => next.is() !== 'waiting')
+    await clock.advanceUntil(() => next.state() !== 'waiting')
     expect(next.value().token).toBe(lease.token + 1)
     expect(clock.monoMs() - seen.atMs).toBeGreaterThanOrEqual(300)
   })
 
   it('every getter checks the deadline, even before a timer has fired', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const read = {
       held: (await leases.acquire('held', manual)).signal,
@@ -94,7 +94,7 @@ describe('the deadline', () => {
   })
 
   it('a renewal is dropped if the deadline passes before it is sent', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', manual)
     const renewal = track(lease.renew())
     clock.block(950) // in the same turn
@@ -104,7 +104,7 @@ describe('the deadline', () => {
   })
 
   it('a lease stays lost even if the store confirms a renewal later', async () => {
-    const { clock, net, client, eventsOf } = setUp({ givesUp: false })
+    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture({ enforcesTimeouts: false })
     const lease = await client().acquire('k', { ...manual, callTimeoutMs: 2_000 })
     await clock.advance(400)
     net.next('renew', { delayAfterMs: 800 })
@@ -121,7 +121,7 @@ describe('the deadline', () => {
 
 describe('clocks that jump', () => {
   it('after a long block of the event loop, the lease is lost before a renewal is sent', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 1_000 })
     const seen = watchSignal(lease, clock)
     clock.block(5_000)
@@ -131,7 +131,7 @@ describe('clocks that jump', () => {
   })
 
   it('after a block that ends before the deadline, the overdue renewal is sent', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 1_000 })
     clock.block(800)
     await clock.advance(5_000)
@@ -140,7 +140,7 @@ describe('clocks that jump', () => {
   })
 
   it('a lease is lost during sleep although the monotonic clock stood still', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 30_000 })
     const seen = watchSignal(lease, clock)
     clock.sleep(60_000)
@@ -154,7 +154,7 @@ describe('clocks that jump', () => {
       [3_000, 250],
       [100, 50],
     ] as const) {
-      const { clock, client } = setUp()
+      const { clock, client } = createClientFixture()
       const seen = watchSignal(await client().acquire('k', { ttlMs: 30_000, marginMs }), clock)
       await clock.advance(1_000)
       clock.sleep(60_000)
@@ -164,7 +164,7 @@ describe('clocks that jump', () => {
   })
 
   it('sleep while no lease is held does not delay the timers of the next lease', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     // With one distant alarm and no lease, the clocks are not checked.
     const lingering = await leases.acquire('lingering', { ttlMs: 60_000, minHoldMs: 3_600_000 })
@@ -180,7 +180,7 @@ describe('clocks that jump', () => {
   })
 
   it('short sleeps add up', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 30_000, renew: false })
     for (let i = 0; i < 26; i++) {
       clock.sleep(1_000)
@@ -192,7 +192,7 @@ describe('clocks that jump', () => {
   })
 
   it('setting the wall clock back does not extend a lease', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k', manual)
     clock.stepWall(-3_600_000)
     await clock.advance(899)
@@ -202,7 +202,7 @@ describe('clocks that jump', () => {
   })
 
   it('sleep counts in full after the wall clock was set back', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 30_000 })
     clock.stepWall(-3_600_000)
     await clock.advance(250)
@@ -211,7 +211,7 @@ describe('clocks that jump', () => {
   })
 
   it('setting the wall clock forward ends a lease early', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 30_000 })
     clock.stepWall(3_600_000)
     expect(lease.held).toBe(false)
@@ -219,7 +219,7 @@ describe('clocks that jump', () => {
   })
 
   it('a margin of 0 does not make the clock checks spin', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { ttlMs: 1_000, marginMs: 0, renew: false })
     let looks = 0
@@ -236,7 +236,7 @@ describe('clocks that jump', () => {
 
 describe('how a lease is lost', () => {
   it('a loss causes one abort and one event, and every getter reports the same error', async () => {
-    const { clock, client, eventsOf } = setUp()
+    const { clock, client, eventsOfType: eventsOf } = createClientFixture()
     const lease = await client().acquire('k', manual)
     const seen = watchSignal(lease, clock)
     await clock.advance(10_000)
@@ -248,7 +248,7 @@ describe('how a lease is lost', () => {
   })
 
   it.each([false, true])('a revoke (force: %s) aborts the signal at the next renewal', async (force) => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 10_000 })
     const seen = watchSignal(lease, clock)
     await memory.revoke('k', { force })
@@ -259,19 +259,19 @@ describe('how a lease is lost', () => {
   })
 
   it('after a revoke without force, others stay out until the lease expires', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 10_000 })
     const seen = watchSignal(lease, clock)
     await clock.advance(1_000)
     await memory.revoke('k')
     const next = track(client().acquire('k', { waitMs: 30_000 }))
-    await clock.advanceUntil(() => next.is() === 'resolved')
+    await clock.advanceUntil(() => next.state() === 'resolved')
     expect(clock.monoMs()).toBeGreaterThanOrEqual(1_000 + 10_000)
     expect(seen.reason).toMatchObject({ reason: 'revoked' })
   })
 
   it('a signal that is first read after the loss is already aborted', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k', manual)
     await clock.advance(2_000)
     expect(lease.signal.aborted).toBe(true)
@@ -279,7 +279,7 @@ describe('how a lease is lost', () => {
   })
 
   it('an abort listener may release, acquire and close', async () => {
-    const { clock, client, holder } = setUp()
+    const { clock, client, readHolder: holder } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', manual)
     let again: Promise<unknown> = Promise.resolve()
@@ -291,14 +291,14 @@ describe('how a lease is lost', () => {
     const next = track(again)
     await clock.settle()
     // The holder has released it, so the key is free before the expiry.
-    expect(next.is()).toBe('resolved')
+    expect(next.state()).toBe('resolved')
     expect(await holder('k')).toBe('process-1')
   })
 })
 
 describe('a lease that is lost between its grant and the work', () => {
   it.each(['hold', 'tryHold', 'coalesce'] as const)('%s skips the work, and has no outcome', async (method) => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client(manual)
     const started: string[] = []
     const call = (key: string): Promise<unknown> =>
@@ -314,7 +314,7 @@ describe('a lease that is lost between its grant and the work', () => {
   })
 
   it('the other keys of a list are freed despite minHoldMs', async () => {
-    const { clock, memory, client, holder, sleep } = setUp()
+    const { clock, memory, client, readHolder: holder, sleep } = createClientFixture()
     // The replies for the first keys arrive together, as in a batch. The second keys thus have a later deadline.
     const batch = sleep(500)
     const leases = client({
@@ -324,7 +324,7 @@ describe('a lease that is lost between its grant and the work', () => {
     let runs = 0
     track(leases.hold(['a', 'b'], () => clock.block(600)))
     const second = track(leases.hold(['c', 'd'], { minHoldMs: 60_000 }, () => runs++))
-    await clock.advanceUntil(() => second.is() !== 'waiting')
+    await clock.advanceUntil(() => second.state() !== 'waiting')
     expect(second.error()).toMatchObject({ code: 'LEASE_LOST', key: 'c' })
     expect([runs, await holder('d')]).toEqual([0, undefined])
   })

@@ -1,10 +1,10 @@
 // The limits that docs/guarantees.md and docs/guides/production.md state for the default options.
 import { expect, it } from 'vitest'
 import { DrainTimeoutError } from '../../src/index.js'
-import { setUp, track } from './world.js'
+import { createClientFixture, track } from './fixture.js'
 
 it('a request that arrives almost a minute after its withdrawal is rejected (G6)', async () => {
-  const { clock, memory } = setUp()
+  const { clock, memory } = createClientFixture()
   await memory.withdraw('k', 'late')
   await clock.advance(59_999)
   const response = await memory.acquire({ key: 'k', claim: 'late', holder: 'gone', ttlMs: 1_000 })
@@ -12,7 +12,7 @@ it('a request that arrives almost a minute after its withdrawal is rejected (G6)
 })
 
 it('an abandoned lease that cannot be withdrawn expires after its TTL (G6)', async () => {
-  const { clock, net, client, holder } = setUp()
+  const { clock, net, client, readHolder: holder } = createClientFixture()
   net.always('acquire', { delayAfterMs: 1_000 })
   net.always('withdraw', { dropBefore: 'error' })
   const caller = new AbortController()
@@ -20,29 +20,29 @@ it('an abandoned lease that cannot be withdrawn expires after its TTL (G6)', asy
   await clock.advance(100)
   caller.abort()
   await clock.advance(29_000)
-  expect([acquiring.is(), await holder('k')]).toEqual(['rejected', 'process-1'])
+  expect([acquiring.state(), await holder('k')]).toEqual(['rejected', 'process-1'])
   await clock.advance(1_000)
   expect(await holder('k')).toBe(undefined)
 })
 
 it("without wake-ups, a waiter gets a crashed holder's key within one poll after it expires (G8)", async () => {
-  const { clock, memory, net, client } = setUp()
+  const { clock, memory, net, client } = createClientFixture()
   await memory.acquire({ key: 'k', claim: 'c', holder: 'crashed', ttlMs: 30_000 })
   net.dropWakeUps = true
   const waiting = track(client().acquire('k', { waitMs: 60_000 }))
   await clock.advance(29_999)
-  expect(waiting.is()).toBe('waiting')
+  expect(waiting.state()).toBe('waiting')
   await clock.advance(1_001)
-  expect(waiting.is()).toBe('resolved')
+  expect(waiting.state()).toBe('resolved')
 })
 
 it('close waits 10 seconds for running work (G12)', async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const leases = client()
   await leases.acquire('k')
   const closing = track(leases.close())
   await clock.advance(9_999)
-  expect(closing.is()).toBe('waiting')
+  expect(closing.state()).toBe('waiting')
   await clock.advance(1)
   expect(closing.error()).toBeInstanceOf(DrainTimeoutError)
 })
@@ -51,7 +51,7 @@ it.each([
   [5_000, true],
   [15_500, false],
 ])('if every response starts to take %i ms, the lease is kept: %s', async (delayAfterMs, isKept) => {
-  const { clock, net, client } = setUp()
+  const { clock, net, client } = createClientFixture()
   const lease = await client().acquire('k')
   net.always('any', { delayAfterMs })
   await clock.advance(120_000)
@@ -59,7 +59,7 @@ it.each([
 })
 
 it('a lease keeps its TTL while a client with a shorter TTL waits for the key', async () => {
-  const { clock, memory, client, holder } = setUp()
+  const { clock, memory, client, readHolder: holder } = createClientFixture()
   await memory.acquire({ key: 'k', claim: 'c', holder: 'old release', ttlMs: 30_000 })
   track(client({ ttlMs: 5_000 }).acquire('k', { waitMs: 60_000 }))
   await clock.advance(29_999)

@@ -3,7 +3,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, it } from 'vitest'
 import { ClientContext } from '../../src/client/context.js'
 import type { LeaseEvent, LeaseStore } from '../../src/index.js'
-import { setUp, track } from './world.js'
+import { createClientFixture, track } from './fixture.js'
 
 /** Listens to a channel for as long as a test needs it. */
 async function on(type: string, run: (heard: unknown[]) => Promise<void>): Promise<void> {
@@ -19,7 +19,7 @@ async function on(type: string, run: (heard: unknown[]) => Promise<void>): Promi
 
 describe('events', () => {
   it('the events of a lease arrive in order', async () => {
-    const { clock, memory, client, events } = setUp()
+    const { clock, memory, client, events } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 1_000 })
     const lease = await clock.advanceUntil(client().acquire('k', { ttlMs: 10_000 }))
     await clock.advance(5_000)
@@ -33,16 +33,16 @@ describe('events', () => {
   })
 
   it('a waiting caller emits `waiting` once', async () => {
-    const { clock, client, eventsOf } = setUp()
+    const { clock, client, eventsOfType: eventsOf } = createClientFixture()
     await client().acquire('k')
     const waiting = track(client().acquire('k', { waitMs: 10_000 }))
     await clock.advance(10_000)
-    expect(waiting.is()).toBe('rejected')
+    expect(waiting.state()).toBe('rejected')
     expect(eventsOf('waiting')).toHaveLength(1)
   })
 
   it('events reach the diagnostics channel of their type, also without onEvent', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     await on('acquired', async (heard) => {
       const lease = await client({ onEvent: undefined }).acquire('k', { ttlMs: 1_000, renew: false })
       expect(heard).toEqual([{ type: 'acquired', key: 'k', token: lease.token, waitedMs: 0 }])
@@ -62,7 +62,7 @@ describe('events', () => {
     ],
     ['rejects', async () => Promise.reject(new Error('mine'))],
   ])('a listener that %s is reported on a channel and does not affect the lease', async (_, fail) => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const seen: string[] = []
     const onEvent = (event: LeaseEvent) => {
       seen.push(event.type)
@@ -85,7 +85,7 @@ describe('events', () => {
   })
 
   it('a watch that throws because its wait has ended is not reported as failed', async () => {
-    const { clock, memory, client, eventsOf } = setUp()
+    const { clock, memory, client, eventsOfType: eventsOf } = createClientFixture()
     await client().acquire('k')
     let aborts = 0
     const watch: LeaseStore['watch'] = async function* (_key, { signal }) {
@@ -98,7 +98,7 @@ describe('events', () => {
   })
 
   it('a timer of the client that throws is reported as an event', async () => {
-    const { clock, memory, events } = setUp()
+    const { clock, memory, events } = createClientFixture()
     const { alarms } = new ClientContext({ store: memory, clock, onEvent: (event) => events.push(event) })
     const cause = new Error('mine')
     alarms.setTimer(10, () => {

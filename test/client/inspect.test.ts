@@ -1,7 +1,7 @@
 // `inspect` and `list` show the store's records without the client's prefix and without claims.
 import { expect, it } from 'vitest'
 import type { LeaseInfo } from '../../src/index.js'
-import { setUp, track } from './world.js'
+import { createClientFixture, track } from './fixture.js'
 
 async function keysOf(list: AsyncIterable<LeaseInfo>): Promise<string[]> {
   const keys: string[] = []
@@ -10,7 +10,7 @@ async function keysOf(list: AsyncIterable<LeaseInfo>): Promise<string[]> {
 }
 
 it('inspect shows the holder, the waiting clients and a revocation, but no claim', async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const leases = client({ prefix: 'app/' })
   const { token } = await leases.acquire('k', { meta: { port: 80 } })
   track(client().acquire('app/k'))
@@ -23,7 +23,7 @@ it('inspect shows the holder, the waiting clients and a revocation, but no claim
 })
 
 it.each([true, false])('a released key and an unknown key have no holders (store with a queue: %s)', async (fair) => {
-  const leases = setUp({ fair }).client()
+  const leases = createClientFixture({ fair }).client()
   await leases.hold('released', () => {})
   for (const key of ['released', 'unknown']) {
     expect(await leases.inspect(key)).toEqual({ key, holders: [], waiting: fair ? [] : undefined, stopping: false })
@@ -32,7 +32,7 @@ it.each([true, false])('a released key and an unknown key have no holders (store
 })
 
 it("list gives the held and the awaited keys under the client's prefix, in order", async () => {
-  const { client, memory } = setUp()
+  const { client, memory } = createClientFixture()
   const leases = client({ prefix: 'app/' })
   await client().acquire(['other', 'app/', 'app/job:2', 'app/job:1'])
   await leases.hold('released', () => {})
@@ -46,7 +46,7 @@ it.each([
   [{}, 15_000],
   [{ callTimeoutMs: 2_000 }, 2_000],
 ])('with %j, inspect and revoke time out after %i ms if the store hangs', async (options, limitMs) => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   net.hang()
   const leases = client(options)
   const calls = [track(leases.inspect('k')), track(leases.revoke('k'))]
@@ -55,7 +55,7 @@ it.each([
 })
 
 it('list times out if the store sends no record for a minute, and ends the listing when its caller leaves', async () => {
-  const { clock, client, memory } = setUp()
+  const { clock, client, memory } = createClientFixture()
   // A key is listed when the next one has arrived, since that could be the record of its schedule.
   await client().acquire(['k', 'l'])
   let ended = 0
@@ -78,7 +78,7 @@ it('list times out if the store sends no record for a minute, and ends the listi
 })
 
 it('inspect, list and revoke refuse wrong arguments, and a client that has closed', async () => {
-  const leases = setUp().client()
+  const leases = createClientFixture().client()
   await expect(leases.inspect('')).rejects.toMatchObject({ option: 'key' })
   await expect(leases.revoke('k', { force: 'yes' as never })).rejects.toMatchObject({ option: 'force' })
   await expect(leases.revoke('k', { forced: true } as never)).rejects.toThrow('use force')

@@ -1,11 +1,11 @@
 // A release must check for unanswered acquires before it is sent. While the release is in flight, a delayed acquire can
 // arrive after the expiry, be granted again, and be answered.
 import { describe, expect, it } from 'vitest'
-import { setUp } from './world.js'
+import { createClientFixture } from './fixture.js'
 
 describe('a release while an acquire of its claim is in flight', () => {
   it('the claim is withdrawn even if the delayed acquire is answered before the release (G6)', async () => {
-    const { clock, net, client } = setUp({ givesUp: false })
+    const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
     const options = { ttlMs: 10_000, marginMs: 100, callTimeoutMs: 3_000, renew: false }
     net.next('acquire', { delayBeforeMs: 13_500 }) // sent at 0 s, times out at 3 s, arrives after the expiry
     const lease = await clock.advanceUntil(client().acquire('k', options))

@@ -1,9 +1,9 @@
 // Lists of keys: all are held together, or none is.
 import { expect, it } from 'vitest'
-import { gate, setUp, track } from './world.js'
+import { createClientFixture, createGate, track } from './fixture.js'
 
 it('a list is held sorted and without duplicates, and `await using` releases all of it', async () => {
-  const { client, holder } = setUp()
+  const { client, readHolder: holder } = createClientFixture()
   const set = await client({ prefix: 'p/' }).acquire(Object.freeze(['b', 'a', 'b']))
   {
     await using held = set
@@ -14,7 +14,7 @@ it('a list is held sorted and without duplicates, and `await using` releases all
 })
 
 it('callers that list their keys in opposite orders do not deadlock', async () => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   net.always('acquire', { delayAfterMs: 10 })
   const both = track(Promise.all([client().hold(['a', 'b'], () => 1), client().hold(['b', 'a'], () => 2)]))
   await clock.advance(100)
@@ -22,7 +22,7 @@ it('callers that list their keys in opposite orders do not deadlock', async () =
 })
 
 it('waitMs covers all keys together; the error names the taken key, and the others are released', async () => {
-  const { clock, client, holder } = setUp()
+  const { clock, client, readHolder: holder } = createClientFixture()
   const a = await client().acquire('a')
   await client().acquire('b')
   const wait = track(client().acquire(['a', 'b'], { waitMs: 1_000 }))
@@ -34,7 +34,7 @@ it('waitMs covers all keys together; the error names the taken key, and the othe
 })
 
 it('minHoldMs keeps the keys of a list taken only if all of them were acquired', async () => {
-  const { client, holder } = setUp()
+  const { client, readHolder: holder } = createClientFixture()
   await client().acquire('b')
   const leases = client({ minHoldMs: 60_000 })
   expect(await leases.tryHold(['b', 'a'], () => 1)).toEqual({ held: false, by: 'process-1', remainingMs: 30_000 })
@@ -46,7 +46,7 @@ it('minHoldMs keeps the keys of a list taken only if all of them were acquired',
 it.each(['ABORTED', 'CLOSED', 'LEASE_LOST'])(
   'a wait for the last key that ends with %s releases the others',
   async (code) => {
-    const { clock, client, holder } = setUp()
+    const { clock, client, readHolder: holder } = createClientFixture()
     await client().acquire('c')
     const leases = client()
     const controller = new AbortController()
@@ -62,7 +62,7 @@ it.each(['ABORTED', 'CLOSED', 'LEASE_LOST'])(
 )
 
 it('a list is not granted if its first lease expired while the process was frozen at the last grant', async () => {
-  const { clock, client, holder, net } = setUp()
+  const { clock, client, readHolder: holder, net } = createClientFixture()
   net.next('acquire', { delayAfterMs: 1_000 })
   const leases = client({ onEvent: (event) => event.type === 'acquired' && event.key === 'b' && clock.block(26_500) })
   await expect(clock.advanceUntil(leases.acquire(['a', 'b']))).rejects.toMatchObject({ code: 'LEASE_LOST', key: 'a' })
@@ -70,8 +70,8 @@ it('a list is not granted if its first lease expired while the process was froze
 })
 
 it("losing one key aborts the signal, keeps the others until the work ends, and reports the work's outcome", async () => {
-  const { clock, client, holder } = setUp()
-  const finish = gate()
+  const { clock, client, readHolder: holder } = createClientFixture()
+  const finish = createGate()
   const held = track(
     client().hold(['a', 'b'], async (set) => {
       await finish.promise
@@ -90,7 +90,7 @@ it("losing one key aborts the signal, keeps the others until the work ends, and 
 })
 
 it('a limit applies to each key of a list', async () => {
-  const { client } = setUp()
+  const { client } = createClientFixture()
   const take = async (...keys: string[]) => (await client().tryAcquire(keys, { limit: 2 })) !== null
   expect([await take('a', 'b'), await take('b', 'c'), await take('a', 'b'), await take('a', 'c')]).toEqual([
     true,
@@ -104,13 +104,13 @@ it.each([
   ['1,001 keys', Array.from({ length: 1_001 }, (_, i) => `k${i}`)],
   ['an invalid key', ['a', 'b\0']],
 ])('a list with %s is refused before anything is sent', async (_, keys) => {
-  const { client, net } = setUp()
+  const { client, net } = createClientFixture()
   await expect(client().acquire(keys)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   expect(net.calls).toEqual([])
 })
 
 it('an empty list is held without a request, and follows the signal and the close of the client', async () => {
-  const { client, net } = setUp()
+  const { client, net } = createClientFixture()
   const [leases, controller] = [client(), new AbortController()]
   expect(await leases.hold([], ({ keys, held }) => [keys, held])).toEqual([[], true])
   const set = await leases.acquire([], { signal: controller.signal })
@@ -123,7 +123,7 @@ it('an empty list is held without a request, and follows the signal and the clos
 })
 
 it('a list whose signal aborts just as the first key is granted rejects, and releases that key', async () => {
-  const { clock, client, holder } = setUp()
+  const { clock, client, readHolder: holder } = createClientFixture()
   const controller = new AbortController()
   const leases = client({ onEvent: ({ type }) => type === 'acquired' && controller.abort('enough') })
   const wait = track(leases.acquire(['a', 'b'], { signal: controller.signal }))

@@ -2,7 +2,7 @@
 // token and, until the store confirms it, the previous lease's deadline.
 import { describe, expect, it } from 'vitest'
 import type { AcquireOptions, Lease, Leases } from '../../src/index.js'
-import { setUp, type Tracked, track, type World } from './world.js'
+import { type ClientFixture, createClientFixture, type TrackedPromise, track } from './fixture.js'
 
 const TTL_MS = 30_000
 const ROUND_TRIP_MS = 40
@@ -10,13 +10,13 @@ const ROUND_TRIP_MS = 40
 interface Line {
   readonly leases: Leases
   readonly holder: Lease
-  readonly waits: readonly Tracked<Lease>[]
+  readonly waits: readonly TrackedPromise<Lease>[]
   /** The lease of the waiter at this position. */
   given(place?: number): Lease
 }
 
 /** A client holds a key that the store granted while further callers, with these options, were already waiting. */
-async function withWaiters(world: World, ...others: AcquireOptions[]): Promise<Line> {
+async function withWaiters(world: ClientFixture, ...others: AcquireOptions[]): Promise<Line> {
   const { clock, client, net } = world
   const leases = client({ ttlMs: TTL_MS })
   const first = await clock.advanceUntil(leases.acquire('k'))
@@ -36,13 +36,13 @@ async function withWaiters(world: World, ...others: AcquireOptions[]): Promise<L
 
 describe('local handover', () => {
   it('the next waiter gets the next token at once, and the release resolves when the store confirms (G2)', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, memory, net } = world
     const { holder, given } = await withWaiters(world, {})
     const released = track(holder.release())
     await clock.advance(0)
     const lease = given()
-    expect([lease.token, lease.held, released.is()]).toEqual([holder.token + 1, true, 'waiting'])
+    expect([lease.token, lease.held, released.state()]).toEqual([holder.token + 1, true, 'waiting'])
     await clock.advance(ROUND_TRIP_MS)
     expect(released.value()).toEqual({ is: 'released' })
     expect(net.callsOf('renew')).toHaveLength(1)
@@ -51,7 +51,7 @@ describe('local handover', () => {
   })
 
   it('the new lease keeps the old deadline until the store confirms the handover (G5)', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, net } = world
     const { holder, given } = await withWaiters(world, {})
     await clock.advance(200)
@@ -66,7 +66,7 @@ describe('local handover', () => {
   })
 
   it('only callers that were waiting at the grant go ahead of another process', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, client } = world
     const { holder, given } = await withWaiters(world, {}, {})
     const elsewhere = track(client({ ttlMs: TTL_MS }).acquire('k'))
@@ -75,7 +75,7 @@ describe('local handover', () => {
     const pass = async (lease: Lease) => {
       void lease.release()
       await clock.advance(2 * ROUND_TRIP_MS)
-      order.push(elsewhere.is() === 'resolved' ? 'elsewhere' : 'here')
+      order.push(elsewhere.state() === 'resolved' ? 'elsewhere' : 'here')
     }
     await pass(holder)
     await pass(given())
@@ -93,21 +93,21 @@ describe('local handover', () => {
     ['the next lease has a smaller margin', { marginMs: 100 }, 0],
     ['the next lease has a limit', { limit: 2 }, 0],
   ])('the handover goes through the store if %s', async (_, options, heldMs) => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, net } = world
     const { holder, waits, given } = await withWaiters(world, options)
     await clock.advance(heldMs)
     const before = net.callsOf('acquire').length
     void holder.release()
     await clock.advance(1)
-    expect(waits[0]?.is()).toBe('waiting')
+    expect(waits[0]?.state()).toBe('waiting')
     expect(net.callsOf('acquire')).toHaveLength(before + 1)
     await clock.advance(ROUND_TRIP_MS)
     expect(given().held).toBe(true)
   })
 
   it('the handover goes through the store while a renewal is in flight (G6)', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, net } = world
     const { holder } = await withWaiters(world, {})
     const renewed = holder.renew().catch(() => {})
@@ -120,7 +120,7 @@ describe('local handover', () => {
   })
 
   it('a handover whose reply is lost is repeated, and the key changes hands once (G3)', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, memory, net } = world
     const { holder, given } = await withWaiters(world, {})
     const changes = (await memory.inspect('k'))?.changes ?? 0
@@ -135,7 +135,7 @@ describe('local handover', () => {
   })
 
   it('a lease that is released before its handover is confirmed frees the key afterwards', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, memory } = world
     const { holder, given } = await withWaiters(world, {})
     const first = track(holder.release())
@@ -147,7 +147,7 @@ describe('local handover', () => {
   })
 
   it('a lease that is released before its handover is sent frees the key afterwards', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, memory } = world
     const endOfTurn: (() => void)[] = []
     Object.assign(clock, { soon: (fn: () => void) => endOfTurn.push(fn) })
@@ -162,32 +162,32 @@ describe('local handover', () => {
   })
 
   it('if the store never confirms the handover, the release withdraws both claims (G6)', async () => {
-    const world = setUp({ localHandover: true })
-    const { clock, net, holder: holderOf } = world
+    const world = createClientFixture({ localHandover: true })
+    const { clock, net, readHolder: holderOf } = world
     const { holder, given } = await withWaiters(world, {})
     net.always('renew', { dropBefore: true })
     void holder.release()
     await clock.advance(0)
     const released = track(given().release())
-    await clock.advanceUntil(() => released.is() !== 'waiting')
+    await clock.advanceUntil(() => released.state() !== 'waiting')
     expect(released.value()).toMatchObject({ is: 'unknown' })
     await clock.advance(1_000)
     expect(await holderOf('k')).toBeUndefined()
   })
 
   it('a lease that is lost before its handover is confirmed withdraws the previous claim too (G6)', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { holder, given } = await withWaiters(world, { maxHoldMs: 500 })
     world.net.always('renew', { dropBefore: true })
     void holder.release()
     await world.clock.advance(500)
     expect(await given().release()).toEqual({ is: 'lost', reason: 'maxHold' })
     await world.clock.settle()
-    expect(await world.holder('k')).toBeUndefined()
+    expect(await world.readHolder('k')).toBeUndefined()
   })
 
   it('a lease that is released before it learns of a revoke frees the key (G6)', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, memory } = world
     const { holder, given } = await withWaiters(world, {})
     await memory.revoke('k')
@@ -203,7 +203,7 @@ describe('local handover', () => {
     { force: false, outcome: { is: 'released' } },
     { force: true, outcome: { is: 'lost', reason: 'revoked' } },
   ])('a revoke (force: $force) before the handover stops the new holder too (G13)', async ({ force, outcome }) => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, memory } = world
     const { holder, given } = await withWaiters(world, {})
     await memory.revoke('k', { force })
@@ -218,7 +218,7 @@ describe('local handover', () => {
   })
 
   it('the token of a handover that never reaches the store is not issued again (G2)', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, client, net } = world
     const { holder, given } = await withWaiters(world, {})
     net.always('renew', { dropBefore: true })
@@ -233,7 +233,7 @@ describe('local handover', () => {
   })
 
   it('detach sends a pending handover at once, so that adopt finds the claim', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, client } = world
     const endOfTurn: (() => void)[] = []
     Object.assign(clock, { soon: (fn: () => void) => endOfTurn.push(fn) })
@@ -246,7 +246,7 @@ describe('local handover', () => {
   })
 
   it('close waits until the handover of a detached lease has reached the store', async () => {
-    const world = setUp({ localHandover: true })
+    const world = createClientFixture({ localHandover: true })
     const { clock, client, net } = world
     const { holder, leases, given } = await withWaiters(world, {})
     net.heal()
@@ -256,15 +256,15 @@ describe('local handover', () => {
     const grant = given().detach()
     const closing = track(leases.close())
     await clock.advance(1)
-    expect(closing.is()).toBe('waiting')
+    expect(closing.state()).toBe('waiting')
     await clock.advance(200)
-    expect(closing.is()).toBe('resolved')
+    expect(closing.state()).toBe('resolved')
     expect((await client({ ttlMs: TTL_MS }).adopt(grant)).held).toBe(true)
   })
 })
 
 it('a local handover whose report fails is reported again at once', async () => {
-  const world = setUp({ localHandover: true })
+  const world = createClientFixture({ localHandover: true })
   const { holder } = await withWaiters(world, {})
   world.net.next('renew', { dropBefore: 'error' })
   void holder.release()

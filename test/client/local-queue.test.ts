@@ -1,10 +1,16 @@
 // The callers of one client queue up for each key. Only the first asks the store, and a handover takes one command.
 import { describe, expect, it } from 'vitest'
 import { type Lease, LeaseHeldError, LeaseLostError, StoreError, TooManyWaitersError } from '../../src/index.js'
-import { setUp, track, type World } from './world.js'
+import { type ClientFixture, createClientFixture, track } from './fixture.js'
 
 /** Holds the key for `holdMs` and records the holder. */
-function worker({ clock }: World, leases: ReturnType<World['client']>, name: string, log: string[], holdMs = 10) {
+function worker(
+  { clock }: ClientFixture,
+  leases: ReturnType<ClientFixture['client']>,
+  name: string,
+  log: string[],
+  holdMs = 10,
+) {
   return leases.hold('k', { waitMs: Number.POSITIVE_INFINITY, ttlMs: 30_000 }, async ({ token }) => {
     log.push(name)
     await new Promise<void>((resolve) => void clock.setTimer(holdMs, resolve))
@@ -14,7 +20,7 @@ function worker({ clock }: World, leases: ReturnType<World['client']>, name: str
 
 describe('the local queue', () => {
   it('callers get the key in order, each with its own token', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const leases = world.client()
     const log: string[] = []
     const names = Array.from({ length: 20 }, (_, i) => `w${i}`)
@@ -24,7 +30,7 @@ describe('the local queue', () => {
   })
 
   it.each([100, 1_000])('%i callers ask the store one at a time, with one command for each handover', async (count) => {
-    const { clock, net, memory, client } = setUp()
+    const { clock, net, memory, client } = createClientFixture()
     const leases = client()
     const first = await leases.acquire('k')
     const waiting = Array.from({ length: count }, () => leases.acquire('k', { waitMs: 60_000 }))
@@ -44,7 +50,7 @@ describe('the local queue', () => {
   })
 
   it('while another process holds the key, only the first waiter asks the store', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const held = await client().acquire('k')
     const leases = client()
     const waiting = Array.from({ length: 1_000 }, () => track(leases.acquire('k', { waitMs: 60_000 })))
@@ -54,12 +60,12 @@ describe('the local queue', () => {
     expect(net.callsOf('acquire').length).toBeLessThanOrEqual(2 + 11) // one keep-alive a second
     await held.release()
     await clock.settle()
-    expect(waiting.filter(({ is }) => is() === 'resolved')).toHaveLength(1)
-    expect(waiting[0]?.is()).toBe('resolved')
+    expect(waiting.filter(({ state: is }) => is() === 'resolved')).toHaveLength(1)
+    expect(waiting[0]?.state()).toBe('resolved')
   })
 
   it('a waiter can leave from the middle of the queue', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     const controllers = Array.from({ length: 5 }, () => new AbortController())
@@ -68,19 +74,19 @@ describe('the local queue', () => {
     controllers[2]?.abort(why)
     controllers[0]?.abort(why)
     await clock.settle()
-    expect(waiting.map(({ is }) => is())).toEqual(['rejected', 'waiting', 'rejected', 'waiting', 'waiting'])
+    expect(waiting.map(({ state: is }) => is())).toEqual(['rejected', 'waiting', 'rejected', 'waiting', 'waiting'])
     expect(waiting[2]?.error()).toBe(why)
     expect(net.callsOf('withdraw')).toEqual([]) // they had asked nothing
     void lease.release()
     for (const place of [1, 3, 4]) {
       await clock.settle()
-      expect(waiting[place]?.is()).toBe('resolved')
+      expect(waiting[place]?.state()).toBe('resolved')
       void waiting[place]?.value().release()
     }
   })
 
   it('a wait behind a lease of the same client names that client as holder', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client({ holder: 'me' })
     await leases.acquire('k', { ttlMs: 60_000 })
     const waiting = track(leases.acquire('k', { waitMs: 500 }))
@@ -91,7 +97,7 @@ describe('the local queue', () => {
   })
 
   it("a queued wait ends with the store's last answer, or says that there was none", async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     await client({ holder: 'other' }).acquire('k')
     const held = client()
     void held.acquire('k', { waitMs: 60_000 }).catch(() => {})
@@ -107,7 +113,7 @@ describe('the local queue', () => {
   })
 
   it('callers that time out together all learn the holder', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     await client({ holder: 'other' }).acquire('k', { ttlMs: 60_000 })
     const leases = client()
     const waiting = Array.from({ length: 5 }, () => track(leases.acquire('k', { waitMs: 200 })))
@@ -116,7 +122,7 @@ describe('the local queue', () => {
   })
 
   it('an earlier holder is not named once the store has stopped answering', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const other = await client({ holder: 'other' }).acquire('k')
     const leases = client()
     const first = track(leases.acquire('k', { waitMs: 200 }))
@@ -131,7 +137,7 @@ describe('the local queue', () => {
   })
 
   it('a waiter gets the key if the lease and then its waitMs end during one block of the event loop', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     await leases.acquire('k', { ttlMs: 1_000, renew: false })
     const waiting = track(leases.acquire('k', { waitMs: 500 }))
@@ -143,7 +149,7 @@ describe('the local queue', () => {
   })
 
   it('a caller beyond maxLocalWaiters is rejected at once', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client({ maxLocalWaiters: 3 })
     await leases.acquire('k')
     const waiting = [1, 2, 3].map(() => track(leases.acquire('k')))
@@ -151,12 +157,12 @@ describe('the local queue', () => {
     await clock.settle()
     expect(one.error()).toBeInstanceOf(TooManyWaitersError)
     expect(one.error()).toMatchObject({ key: 'k', code: 'TOO_MANY_WAITERS' })
-    expect(waiting.map(({ is }) => is())).toEqual(['waiting', 'waiting', 'waiting'])
+    expect(waiting.map(({ state: is }) => is())).toEqual(['waiting', 'waiting', 'waiting'])
     expect((await leases.acquire('another key')).held).toBe(true)
   })
 
   it('maxLocalWaiters 0 still admits a caller that need not wait', async () => {
-    const { client } = setUp()
+    const { client } = createClientFixture()
     const leases = client({ maxLocalWaiters: 0 })
     const lease = await leases.acquire('k')
     await expect(leases.acquire('k')).rejects.toBeInstanceOf(TooManyWaitersError)
@@ -165,12 +171,12 @@ describe('the local queue', () => {
   })
 
   it('when a lease is lost, the next waiter asks the store', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const lost = await leases.acquire('k', { ttlMs: 1_000, renew: false })
     const next = track(leases.acquire('k', { waitMs: 60_000 }))
     await clock.advance(899)
-    expect(next.is()).toBe('waiting')
+    expect(next.state()).toBe('waiting')
     await clock.advance(101)
     expect(lost.held).toBe(false)
     expect(next.value().token).toBe(lost.token + 1)
@@ -179,7 +185,7 @@ describe('the local queue', () => {
 
 describe('idle queues', () => {
   it('the queue of a key in use survives the use of many other keys', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     await client({ holder: 'other' }).acquire('wanted')
     const leases = client({ holder: 'me' })
     await leases.acquire('held')
@@ -190,11 +196,11 @@ describe('idle queues', () => {
     expect(await leases.tryHold('held', () => 1)).toMatchObject({ held: false, by: 'me' })
     expect(await leases.tryHold('wanted', () => 1)).toMatchObject({ held: false, by: 'other' })
     expect(net.callsOf('acquire')).toHaveLength(asked)
-    expect(waiting.is()).toBe('waiting')
+    expect(waiting.state()).toBe('waiting')
   })
 
   it('a key with an idle queue is acquired without waiting', async () => {
-    const { client } = setUp()
+    const { client } = createClientFixture()
     const leases = client()
     const tokens: number[] = []
     for (let n = 0; n < 1_200; n++) {
@@ -208,7 +214,7 @@ describe('idle queues', () => {
 
 describe('tryAcquire while others of the process wait', () => {
   it('tryAcquire is not refused because of a lease whose deadline has passed', async () => {
-    const { clock, memory, client, eventsOf } = setUp()
+    const { clock, memory, client, eventsOfType: eventsOf } = createClientFixture()
     const leases = client()
     const stale = await leases.acquire('k', { ttlMs: 1_000 })
     clock.block(2_000) // the lease's timer has not fired yet
@@ -220,7 +226,7 @@ describe('tryAcquire while others of the process wait', () => {
   })
 
   it('tryAcquire is refused without a command if its client holds the key', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client({ holder: 'me' })
     await leases.acquire('k')
     void leases.acquire('k').catch(() => {})
@@ -230,7 +236,7 @@ describe('tryAcquire while others of the process wait', () => {
   })
 
   it("tryAcquire gets the first waiter's last refusal at once", async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     await client({ holder: 'other' }).acquire('k')
     const leases = client()
     void leases.acquire('k', { waitMs: 60_000 }).catch(() => {})
@@ -241,7 +247,7 @@ describe('tryAcquire while others of the process wait', () => {
   })
 
   it("tryAcquire gets the first waiter's last store error at once", async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     net.always('acquire', { dropBefore: 'error' })
     void leases.acquire('k', { waitMs: 60_000, retry: () => 30_000 }).catch(() => {})
@@ -256,7 +262,7 @@ describe('tryAcquire while others of the process wait', () => {
     ['refused', null],
     ['failed', StoreError],
   ] as const)('tryAcquire shares the answer to a request in flight: %s', async (how, answer) => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     if (how === 'refused') await client({ holder: 'other' }).acquire('k')
     const before = net.calls.length
     net.dropWakeUps = true // the subscription's first wake-up would cause a second request
@@ -271,7 +277,7 @@ describe('tryAcquire while others of the process wait', () => {
   })
 
   it('tryAcquire asks the store after a release in flight has ended', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     net.next('release', { delayAfterMs: 100 })
@@ -285,7 +291,7 @@ describe('tryAcquire while others of the process wait', () => {
 
 describe('a handover', () => {
   it('the release resolves as soon as the store has answered the handover', async () => {
-    const { clock, net, client, eventsOf } = setUp()
+    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     const next = track(leases.acquire('k'))
@@ -293,7 +299,7 @@ describe('a handover', () => {
     const released = track(lease.release())
     expect([lease.held, lease.signal.aborted]).toEqual([false, true]) // already before the store has answered
     await clock.advance(99)
-    expect([released.is(), next.is()]).toEqual(['waiting', 'waiting'])
+    expect([released.state(), next.state()]).toEqual(['waiting', 'waiting'])
     await clock.advance(1)
     expect(released.value()).toEqual({ is: 'released' })
     expect(next.value().token).toBe(2)
@@ -302,7 +308,7 @@ describe('a handover', () => {
   })
 
   it('the new deadline counts from when the handover was sent', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { ttlMs: 10_000 })
     const next = track(leases.acquire('k', { ttlMs: 20_000 }))
@@ -314,7 +320,7 @@ describe('a handover', () => {
   })
 
   it("a process in the store's queue gets its turn before the next local waiter", async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, client } = world
     const [one, other] = [client(), client()]
     const log: string[] = []
@@ -329,7 +335,7 @@ describe('a handover', () => {
   })
 
   it('the release succeeds even if another process gets the key', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const [one, other] = [client(), client()]
     const lease = await one.acquire('k')
     const mine = track(one.acquire('k', { waitMs: 60_000 }))
@@ -338,11 +344,11 @@ describe('a handover', () => {
     const released = track(lease.release())
     await clock.settle()
     expect(released.value()).toEqual({ is: 'released' })
-    expect([mine.is(), theirs.is()]).toEqual(['waiting', 'resolved'])
+    expect([mine.state(), theirs.state()]).toEqual(['waiting', 'resolved'])
   })
 
   it('a store without a queue sees at most maxHandovers in a row', async () => {
-    const world = setUp({ fair: false })
+    const world = createClientFixture({ fair: false })
     const { clock, net, client } = world
     net.dropWakeUps = true // the other process has to find the gap by polling
     const [one, other] = [client({ maxHandovers: 3 }), client({ retry: () => 20 })]
@@ -362,7 +368,7 @@ describe('a handover', () => {
   })
 
   it('maxHandovers does not limit handovers through a store with a queue', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client({ maxHandovers: 3 })
     let lease = await leases.acquire('k')
     const waiting = Array.from({ length: 20 }, () => leases.acquire('k'))
@@ -374,7 +380,7 @@ describe('a handover', () => {
   })
 
   it('a handover that finds the key taken reports the loss, and the next caller keeps waiting', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const leases = client()
     const held = track(
       leases.hold('k', async () => {
@@ -387,13 +393,13 @@ describe('a handover', () => {
     await clock.advance(1_000)
     expect(held.error()).toBeInstanceOf(LeaseLostError)
     expect(held.error()).toMatchObject({ outcome: { is: 'returned', value: 'done' } })
-    expect(next.is()).toBe('waiting')
+    expect(next.state()).toBe('waiting')
     await clock.advance(5_000)
     expect(next.value().held).toBe(true)
   })
 
   it('a handover whose reply was lost is repeated with the same claim, without a loss', async () => {
-    const { clock, net, client, eventsOf } = setUp()
+    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture()
     const leases = client()
     const value = track(leases.hold('k', async () => 'done'))
     let next: Lease | undefined
@@ -413,7 +419,7 @@ describe('a handover', () => {
     ['lost', 'its first request is answered', {}],
     ['unknown', 'an unanswered request may have released it', { dropAfter: true }],
   ])('a handover that finds its lease gone reports %s if %s', async (is, _, fault) => {
-    const { clock, memory, net, client } = setUp()
+    const { clock, memory, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     track(leases.acquire('k'))
@@ -424,18 +430,18 @@ describe('a handover', () => {
   })
 
   it('a lost reply leaves the release unknown if the repeat was not applied (G13)', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     void leases.acquire('k').catch(() => {})
     net.next('acquire', { dropAfter: 'error' }, { dropBefore: 'error' })
     const released = track(lease.release())
-    await clock.advanceUntil(() => released.is() !== 'waiting')
+    await clock.advanceUntil(() => released.state() !== 'waiting')
     expect(released.value()).toMatchObject({ is: 'unknown', cause: { outcome: 'unknown' } })
   })
 
   it('a release waits at most two call timeouts for an unanswered handover', async () => {
-    const { clock, net, client, eventsOf } = setUp()
+    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { ttlMs: 10_000 })
     const next = track(leases.acquire('k', { ttlMs: 10_000, callTimeoutMs: 200, waitMs: 60_000 }))
@@ -454,7 +460,7 @@ describe('a handover', () => {
   })
 
   it('a lease with an unanswered acquire is released and withdrawn, not handed over', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const leases = client()
     net.next('acquire', { delayBeforeMs: 20_000 })
     const first = track(leases.acquire('k', { callTimeoutMs: 100, waitMs: 60_000 }))
@@ -472,7 +478,7 @@ describe('a handover', () => {
 })
 
 it('a retry policy that throws behind a holder of the same client rejects only its own caller', async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const leases = client()
   const lease = await leases.acquire('k')
   const mine = new Error('mine')

@@ -1,9 +1,9 @@
 // A waiter must announce a longer poll interval than it uses. Otherwise its turn ends while its next request travels.
 import { expect, it } from 'vitest'
-import { setUp } from './world.js'
+import { createClientFixture } from './fixture.js'
 
 it('a waiter that misses every wake-up keeps its turn until its next request arrives (G8)', async () => {
-  const { clock, memory, net, client } = setUp()
+  const { clock, memory, net, client } = createClientFixture()
   net.always('acquire', { delayBeforeMs: 50, delayAfterMs: 50 })
   net.dropWakeUps = true
   const options = { ttlMs: 60_000, waitMs: 30_000 }

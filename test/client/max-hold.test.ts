@@ -1,11 +1,11 @@
 // `maxHoldMs` ends a lease that could still be renewed.
 import { describe, expect, it } from 'vitest'
 import type { Lease } from '../../src/index.js'
-import { setUp, watchSignal } from './world.js'
+import { createClientFixture, watchSignal } from './fixture.js'
 
 describe('maxHoldMs', () => {
   it('maxHoldMs ends a renewed lease, and the release frees the key', async () => {
-    const { clock, client, holder, eventsOf } = setUp()
+    const { clock, client, readHolder: holder, eventsOfType: eventsOf } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 1_000, maxHoldMs: 5_500 })
     const seen = watchSignal(lease, clock)
     await clock.advance(5_499)
@@ -21,7 +21,7 @@ describe('maxHoldMs', () => {
   })
 
   it('a lease that is not released after maxHoldMs expires with its ttl', async () => {
-    const { clock, client, holder } = setUp()
+    const { clock, client, readHolder: holder } = createClientFixture()
     await client().acquire('k', { ttlMs: 1_000, maxHoldMs: 5_500 })
     await clock.advance(6_500)
     expect(await holder('k')).toBeUndefined()
@@ -33,7 +33,7 @@ describe('maxHoldMs', () => {
     ['signal', (lease) => expect(lease.signal.aborted).toBe(true)],
     ['assertHeld', (lease) => expect(() => lease.assertHeld()).toThrow('maxHold')],
   ])('%s shows that maxHoldMs has passed, before any timer has fired', async (_, expectLost) => {
-    const { clock, client, eventsOf } = setUp()
+    const { clock, client, eventsOfType: eventsOf } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 30_000, maxHoldMs: 1_000 })
     clock.block(1_000)
     expectLost(lease)

@@ -2,10 +2,10 @@
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { expect, it } from 'vitest'
-import { setUp } from './world.js'
+import { createClientFixture } from './fixture.js'
 
 it('a finished call keeps neither its lease nor its signal in memory during minHoldMs', async () => {
-  const { clock, client, holder } = setUp()
+  const { clock, client, readHolder: holder } = createClientFixture()
   const leases = client()
   const call = ({ signal } = new AbortController()) =>
     leases.hold('k', { minHoldMs: 60_000, signal }, (lease) => [lease, signal].map((each) => new WeakRef(each)))

@@ -1,14 +1,14 @@
 // `minHoldMs` keeps a key taken for exactly that long, even if the work ends and the process exits earlier.
 import { describe, expect, it } from 'vitest'
 import type { LeaseStore } from '../../src/index.js'
-import { setUp, track } from './world.js'
+import { createClientFixture, track } from './fixture.js'
 
 describe('minHoldMs', () => {
   it.each([
     ['shorter than the ttl', 30_000, 3_000],
     ['longer than the ttl', 1_000, 60_000],
   ])('%s: the key is free when the time is over, though the process has ended', async (_, ttlMs, minHoldMs) => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const leases = client()
     const ran = track(leases.tryHold('nightly', { ttlMs, minHoldMs }, () => 42))
     await clock.settle()
@@ -25,7 +25,7 @@ describe('minHoldMs', () => {
   })
 
   it('a release after minHoldMs is an ordinary release', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const lease = await client().acquire('k', { minHoldMs: 1_000 })
     await clock.advance(1_000)
     await lease.release()
@@ -34,19 +34,19 @@ describe('minHoldMs', () => {
   })
 
   it('minHoldMs also keeps out waiters of the same client', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { minHoldMs: 3_000 })
     const next = track(leases.acquire('k'))
     await lease.release()
     await clock.advance(2_999)
-    expect(next.is()).toBe('waiting')
+    expect(next.state()).toBe('waiting')
     await clock.advance(1)
-    expect(next.is()).toBe('resolved')
+    expect(next.state()).toBe('resolved')
   })
 
   it('a waiter of another process gets the key when minHoldMs ends, before its next poll', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { minHoldMs: 400 })
     const next = track(client().acquire('k'))
@@ -54,20 +54,20 @@ describe('minHoldMs', () => {
     await lease.release()
     await leases.close()
     await clock.advance(299)
-    expect(next.is()).toBe('waiting')
+    expect(next.state()).toBe('waiting')
     await clock.advance(1)
-    expect(next.is()).toBe('resolved')
+    expect(next.state()).toBe('resolved')
   })
 
   it('release waits for the last renewal, which is retried if the store fails', async () => {
-    const { clock, memory, net, client, eventsOf } = setUp()
+    const { clock, memory, net, client, eventsOfType: eventsOf } = createClientFixture()
     const lease = await client().acquire('k', { minHoldMs: 60_000 })
     net.next('renew', { dropBefore: 'error' })
     net.next('renew', { dropAfter: 'error' })
     net.next('renew', { delayAfterMs: 50 })
     const released = track(lease.release())
     await clock.settle()
-    expect(released.is()).toBe('waiting')
+    expect(released.state()).toBe('waiting')
     await clock.advance(200)
     expect(released.value()).toEqual({ is: 'released' })
     expect(net.callsOf('renew')).toHaveLength(3)
@@ -78,27 +78,27 @@ describe('minHoldMs', () => {
   })
 
   it('release reports an unanswered last renewal, and close waits for it', async () => {
-    const { clock, memory, net, client, eventsOf } = setUp()
+    const { clock, memory, net, client, eventsOfType: eventsOf } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { minHoldMs: 60_000, callTimeoutMs: 500 })
     net.always('renew', { dropBefore: true })
     const released = track(lease.release())
     await clock.advance(499)
-    expect(released.is()).toBe('waiting')
+    expect(released.state()).toBe('waiting')
     await clock.advance(1)
     expect(released.value()).toMatchObject({ is: 'unknown', cause: { code: 'STORE_ERROR' } })
     expect(eventsOf('release-failed')).toHaveLength(1)
     const closing = track(leases.close())
     await clock.advance(3_000)
-    expect(closing.is()).toBe('waiting')
+    expect(closing.state()).toBe('waiting')
     net.heal()
     await clock.advance(3_000)
-    expect(closing.is()).toBe('resolved')
+    expect(closing.state()).toBe('resolved')
     expect((await memory.inspect('k'))?.remainingMs).toBeCloseTo(61_000 - clock.monoMs(), -1)
   })
 
   it('the last renewal is retried only until the lease expires', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 2_000, minHoldMs: 60_000 })
     net.always('any', { dropBefore: true })
     void lease.release()
@@ -111,7 +111,7 @@ describe('minHoldMs', () => {
   })
 
   it('the last renewal is not retried after close', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { minHoldMs: 60_000 })
     net.always('any', { dropBefore: true })
@@ -124,7 +124,7 @@ describe('minHoldMs', () => {
   })
 
   it('a renewal in flight cannot extend the lease beyond minHoldMs', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { ttlMs: 30_000, minHoldMs: 3_000 })
     net.next('renew', { delayBeforeMs: 200 })
@@ -140,14 +140,14 @@ describe('minHoldMs', () => {
   })
 
   it('hold reports a loss that the last renewal reveals (G10)', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const held = track(client().hold('k', { minHoldMs: 60_000 }, () => memory.revoke('k', { force: true })))
     await clock.settle()
     expect(held.error()).toMatchObject({ code: 'LEASE_LOST', outcome: { is: 'returned' } })
   })
 
   it('a revoked lease is released at once despite minHoldMs', async () => {
-    const { memory, client, holder } = setUp()
+    const { memory, client, readHolder: holder } = createClientFixture()
     const lease = await client().acquire('k', { minHoldMs: 60_000 })
     await memory.revoke('k')
     expect(await lease.release()).toEqual({ is: 'released' })
@@ -155,7 +155,7 @@ describe('minHoldMs', () => {
   })
 
   it('on a store without last renewals, a live process frees the key on time', async () => {
-    const { clock, memory, client, holder } = setUp()
+    const { clock, memory, client, readHolder: holder } = createClientFixture()
     const older: LeaseStore = {
       ...memory,
       renew: (leases, call) =>
@@ -174,7 +174,7 @@ describe('minHoldMs', () => {
 })
 
 it('the key is free after minHoldMs, although a restart of the store has extended the lease', async () => {
-  const { clock, memory, client, holder } = setUp()
+  const { clock, memory, client, readHolder: holder } = createClientFixture()
   const hour = 3_600_000
   const { key, claim } = await clock.advanceUntil(client().hold('k', { minHoldMs: 23 * hour }, ({ grant }) => grant))
   await clock.advance(12 * hour)

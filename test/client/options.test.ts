@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { checkHolder, checkKey } from '../../src/core/keys.js'
 import { createLeases, InvalidArgumentError } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
-import { setUp } from './world.js'
+import { createClientFixture } from './fixture.js'
 
 function refusal(run: () => unknown): InvalidArgumentError {
   try {
@@ -43,7 +43,7 @@ describe('a bad option', () => {
   })
 
   it.each(badOptions)('%s: %s is refused for a call, before anything is sent', async (option, value) => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client()
     const options = { [option]: value }
     const calls = [
@@ -67,7 +67,7 @@ describe('a bad option', () => {
     ['signal', null],
     ['signal', {}],
   ])('%s: %s is refused for a call', async (option, value) => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     await expect(client().acquire('k', { [option]: value })).rejects.toMatchObject({ option, value })
     expect(net.calls).toEqual([])
   })
@@ -112,7 +112,7 @@ describe('a bad option', () => {
   })
 
   it.each([5_000, 'options', null])('options that are not an object (%s) are refused', async (options) => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client()
     for (const call of [
       leases.acquire('k', options as never),
@@ -125,7 +125,7 @@ describe('a bad option', () => {
   })
 
   it.each([undefined, 'work', {}])('work that cannot be called (%s) is refused', async (work) => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client()
     await expect(leases.hold('k', work as never)).rejects.toMatchObject({ option: 'work', value: work })
     await expect(leases.tryHold('k', {}, work as never)).rejects.toMatchObject({ option: 'work' })
@@ -149,7 +149,7 @@ describe('combinations of options', () => {
   })
 
   it("a call's options are checked together with the client's", async () => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client({ ttlMs: 10_000, marginMs: 3_500 })
     await expect(leases.acquire('k', { ttlMs: 3_000 })).rejects.toMatchObject({ option: 'marginMs', value: 3_500 })
     await expect(leases.acquire('k', { renewEveryMs: 6_000 })).rejects.toMatchObject({ option: 'ttlMs' })
@@ -157,7 +157,7 @@ describe('combinations of options', () => {
   })
 
   it('with renew: false, renewEveryMs need not fit into the ttl', async () => {
-    const { client } = setUp()
+    const { client } = createClientFixture()
     expect((await client().acquire('k', { ttlMs: 50, renew: false })).remainingMs).toBe(30)
   })
 
@@ -170,7 +170,7 @@ describe('combinations of options', () => {
 
 describe('defaults', () => {
   it('the defaults are a ttl of 30 s, a margin of a tenth, renewal at half, and a timeout of 2 s', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     expect(net.callsOf('acquire')[0]?.request.ttlMs).toBe(30_000)
@@ -180,7 +180,7 @@ describe('defaults', () => {
   })
 
   it("a missing or undefined option gets the client's value", async () => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const given = { ttlMs: 8_000, meta: { by: 'client' } }
     const leases = client(given)
     given.ttlMs = 1
@@ -196,13 +196,13 @@ describe('defaults', () => {
   })
 
   it('a fraction of a ttl is rounded up, and that is what the store keeps', async () => {
-    const { memory, client } = setUp()
+    const { memory, client } = createClientFixture()
     await client().acquire('k', { ttlMs: 1_234.5 })
     expect(await memory.inspect('k')).toMatchObject({ ttlMs: 1_235, remainingMs: 1_235 })
   })
 
   it('the default holder is host:pid', async () => {
-    const { clock, memory, net } = setUp()
+    const { clock, memory, net } = createClientFixture()
     const leases = createLeases({ store: net, clock })
     await leases.acquire('k', { ttlMs: 1_000, renew: false })
     expect((await memory.inspect('k'))?.holder).toMatch(new RegExp(`^.+:${process.pid}$`))
@@ -238,7 +238,7 @@ describe('names', () => {
   ]
 
   it.each([...good, ...long])('%j is a valid key and comes back unchanged', async (key) => {
-    const { memory, client } = setUp()
+    const { memory, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire(key)
     expect([lease.key, lease.grant.key, (await memory.inspect(key))?.key]).toEqual([key, key, key])
@@ -248,7 +248,7 @@ describe('names', () => {
   })
 
   it.each([...bad, undefined, null, 5, {}, new Set('k')])('%j is refused before anything is sent', async (key) => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client()
     for (const call of [
       leases.acquire(key as string),
@@ -262,7 +262,7 @@ describe('names', () => {
   })
 
   it("the prefix counts towards a key's length, but does not appear in lease.key", async () => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client({ prefix: 'p'.repeat(500) })
     expect((await leases.acquire('x'.repeat(12))).key).toBe('x'.repeat(12))
     await expect(leases.acquire('x'.repeat(13))).rejects.toMatchObject({ option: 'key' })
@@ -272,7 +272,7 @@ describe('names', () => {
   it("a key above the store's own limit is refused", async () => {
     const memory = memoryStore()
     const store = { ...memory, capabilities: { ...memory.capabilities, keyBytesMax: 63 } }
-    const leases = setUp().client({ store })
+    const leases = createClientFixture().client({ store })
     expect((await leases.acquire('x'.repeat(63), { renew: false })).held).toBe(true)
     await expect(leases.acquire('x'.repeat(64))).rejects.toMatchObject({ option: 'key' })
   })

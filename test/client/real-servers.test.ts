@@ -6,8 +6,8 @@ import { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisCluster, RedisServer } from '../servers/redis.js'
 import { realSleep, waitUntil } from '../servers/waiting.js'
-import { start, startWithLimit } from './programs/program.js'
-import { gate } from './world.js'
+import { createGate } from './fixture.js'
+import { startProgram, startProgramWithTimeout } from './programs/program.js'
 
 const { connect } = (await import(new URL('./programs/stores.mjs', import.meta.url).href)) as {
   connect(url: string): Promise<{ store: LeaseStore; end(): unknown }>
@@ -42,8 +42,8 @@ it.each(['Postgres', 'Redis Cluster'] as const)(
     const work = async (crashes: boolean) => {
       const args = crashes ? ['5', 'crash'] : [String(transfers)]
       // Starting this many processes can take most of a minute. A deadlock fails earlier, at the program's `waitMs`.
-      const program = startWithLimit(240_000, 'holdfast', 'transfers', urls[name], bank.url, table, ...args)
-      const { code, stderr, lines } = await program.ended
+      const program = startProgramWithTimeout(240_000, 'holdfast', 'transfers', urls[name], bank.url, table, ...args)
+      const { code, stderr, lines } = await program.exited
       expect([stderr, code, lines.length]).toEqual(crashes ? ['', null, 4] : ['', 0, transfers])
       moves.push(...lines.map((line) => line.split(' ').map(Number)))
     }
@@ -69,10 +69,10 @@ it.concurrent.for(STORES)(
   'on %s, all places of a process that was killed with -9 expire within one ttl',
   async (name, context) => {
     const leases = await clientOf(urls[name], {}, context.onTestFinished)
-    const program = start('holdfast', 'places', urls[name], 'crash', '3', '3000')
-    await program.said('holding')
+    const program = startProgram('holdfast', 'places', urls[name], 'crash', '3', '3000')
+    await program.waitForLine('holding')
     program.kill('SIGKILL')
-    await program.ended
+    await program.exited
     for (const { remainingMs } of (await leases.inspect('crash')).holders)
       expect(remainingMs).toBeLessThanOrEqual(3_000)
     const places = await Promise.all([1, 2, 3].map(() => leases.acquire('crash', { limit: 3 })))
@@ -87,7 +87,7 @@ describe.each(STORES)('%s', (name) => {
 
   it('60 callers of three clients fill the five places of a semaphore, and never exceed them', async () => {
     const clients = [await client(), await client(), await client()]
-    const full = gate()
+    const full = createGate()
     let [working, most] = [0, 0]
     const work = async ({ token }: { token: number }) => {
       most = Math.max(most, ++working)

@@ -1,7 +1,7 @@
 // With thousands of keys, requests go out as fast as the store answers. Each timeout counts from when it is sent.
 import { describe, expect, it } from 'vitest'
 import { type LeaseStore, StoreError } from '../../src/index.js'
-import { setUp, type Tracked, track } from './world.js'
+import { createClientFixture, type TrackedPromise, track } from './fixture.js'
 
 const KEYS = Array.from({ length: 2_000 }, (_, i) => `k${i}`)
 
@@ -9,7 +9,11 @@ const KEYS = Array.from({ length: 2_000 }, (_, i) => `k${i}`)
  * A store that serves one request at a time, in `pace.eachMs`, and is `pace.roundTripMs` away. `most` is the peak
  * number of requests in flight.
  */
-function slow(world: ReturnType<typeof setUp>, eachMs: number, { batches = false, roundTripMs = 0 } = {}) {
+function slow(
+  world: ReturnType<typeof createClientFixture>,
+  eachMs: number,
+  { batches = false, roundTripMs = 0 } = {},
+) {
   const { clock, net } = world
   const pace = { eachMs, roundTripMs }
   const seen = { most: 0, requests: [] as string[] }
@@ -33,19 +37,19 @@ function slow(world: ReturnType<typeof setUp>, eachMs: number, { batches = false
 
 describe.each([false, true])('2,000 acquires at once on a store that needs ten seconds (batches: %s)', (batches) => {
   it('all keys are granted and released, although the call timeout is two seconds', async () => {
-    const world = setUp()
-    const { clock, client, eventsOf } = world
+    const world = createClientFixture()
+    const { clock, client, eventsOfType: eventsOf } = world
     const { store, seen } = slow(world, 5, { batches })
     const leases = client({ store })
     const waits = KEYS.map((key) => track(leases.acquire(key)))
     await clock.advance(5 * KEYS.length)
-    expect(waits.filter(({ is }) => is() === 'resolved')).toHaveLength(KEYS.length)
+    expect(waits.filter(({ state: is }) => is() === 'resolved')).toHaveLength(KEYS.length)
     expect(seen.most).toBe(64)
     const last = waits.at(-1)?.value()
     expect(last?.remainingMs).toBeGreaterThan(26_000) // the ttl counts from when its request was sent
     const released = waits.map(({ value }) => track(value().release()))
     await clock.advance(5 * KEYS.length)
-    expect(released.filter(({ is, value }) => is() === 'resolved' && value().is === 'released')).toHaveLength(
+    expect(released.filter(({ state: is, value }) => is() === 'resolved' && value().is === 'released')).toHaveLength(
       KEYS.length,
     )
     expect(seen.requests).toHaveLength(2 * KEYS.length)
@@ -54,7 +58,7 @@ describe.each([false, true])('2,000 acquires at once on a store that needs ten s
   })
 
   it('queued acquires delay neither the release nor the renewal of another lease', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net, client } = world
     const { store, seen } = slow(world, 5, { batches })
     const leases = client({ store, ttlMs: 4_000 })
@@ -69,7 +73,7 @@ describe.each([false, true])('2,000 acquires at once on a store that needs ten s
   })
 
   it('queued acquires are dropped if their callers have given up', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, client, net } = world
     const { store, seen } = slow(world, 5, { batches })
     const leases = client({ store })
@@ -77,14 +81,15 @@ describe.each([false, true])('2,000 acquires at once on a store that needs ten s
     const waits = KEYS.map((key, i) => track(leases.acquire(key, i < 1_000 ? {} : { signal: controller.signal })))
     controller.abort('enough')
     await clock.advance(5 * KEYS.length)
-    expect(waits.filter(({ is }) => is() === 'resolved')).toHaveLength(1_000)
+    expect(waits.filter(({ state: is }) => is() === 'resolved')).toHaveLength(1_000)
     expect(seen.requests).toHaveLength(1_000)
     expect(net.callsOf('withdraw')).toEqual([])
   })
 })
 
 describe('the limit of requests in flight', () => {
-  const countResolved = (calls: Tracked<unknown>[]) => calls.filter(({ is }) => is() === 'resolved').length
+  const countResolved = (calls: TrackedPromise<unknown>[]) =>
+    calls.filter(({ state: is }) => is() === 'resolved').length
 
   it.each([
     [512, 'batches, 1 ms away', { batches: true, roundTripMs: 1 }, 2_000],
@@ -93,7 +98,7 @@ describe('the limit of requests in flight', () => {
     [64, 'batches, but needs a tenth of the timeout', { batches: true, roundTripMs: 30 }, 300],
     [64, 'batches, but needs 200 ms, however long the timeout is', { batches: true, roundTripMs: 200 }, 10_000],
   ])('is %i for acquires and for releases on a store that %s', async (most, _, options, callTimeoutMs) => {
-    const world = setUp()
+    const world = createClientFixture()
     const { store, seen } = slow(world, 0, options)
     const leases = world.client({ store, callTimeoutMs, ttlMs: 60_000 })
     const held = await world.clock.advanceUntil(Promise.all(KEYS.map((key) => leases.acquire(key))))
@@ -104,7 +109,7 @@ describe('the limit of requests in flight', () => {
   })
 
   it('falls back to 64 when a store that batches slows down, and all 2,000 acquires succeed', async () => {
-    const world = setUp({ givesUp: false })
+    const world = createClientFixture({ enforcesTimeouts: false })
     const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
     const leases = world.client({ store })
     const waits = KEYS.map((key) => track(leases.tryAcquire(key)))
@@ -115,11 +120,11 @@ describe('the limit of requests in flight', () => {
     seen.most = 0
     await world.clock.advance(6_000)
     expect(seen.most).toBe(64)
-    expect(waits.filter(({ is, value }) => is() === 'resolved' && value() !== null)).toHaveLength(KEYS.length)
+    expect(waits.filter(({ state: is, value }) => is() === 'resolved' && value() !== null)).toHaveLength(KEYS.length)
   })
 
   it('falls back to 64 when a store takes half a second for each batch, and answers it all at once', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
     const leases = world.client({ store })
     for (const key of KEYS) track(leases.acquire(key))
@@ -134,7 +139,7 @@ describe('the limit of requests in flight', () => {
   })
 
   it('starts at 64 again after an idle second', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
     const leases = world.client({ store })
     await world.clock.advanceUntil(Promise.all(KEYS.slice(0, 600).map((key) => leases.acquire(`warm ${key}`))))
@@ -146,7 +151,7 @@ describe('the limit of requests in flight', () => {
   })
 
   it('rises only as far as a store that four clients share responds in time', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { store, seen } = slow(world, 0.25, { batches: true })
     const clients = Array.from({ length: 4 }, () => world.client({ store }))
     const waits = clients.flatMap((leases, n) => KEYS.slice(0, 600).map((key) => track(leases.acquire(n + key))))
@@ -162,23 +167,23 @@ describe('2,000 acquires at once', () => {
     [8_000, { callTimeoutMs: 2_000 }],
     [17_000, {}],
   ])('all acquires fail within %i ms if the store does not answer, with the options %j', async (withinMs, options) => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const leases = client(options)
     net.hang()
     const waits = KEYS.map((key) => track(leases.tryAcquire(key)))
     await clock.advance(withinMs)
-    expect(waits.filter(({ is }) => is() === 'rejected')).toHaveLength(KEYS.length)
+    expect(waits.filter(({ state: is }) => is() === 'rejected')).toHaveLength(KEYS.length)
     expect(waits.at(-1)?.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
   it('all acquires fail without a stack overflow if the store throws synchronously', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     const acquire = () => {
       throw new StoreError('not today', { outcome: 'none' })
     }
     const leases = client({ store: { ...memory, acquire } })
     const waits = Array.from({ length: 20_000 }, (_, i) => track(leases.tryAcquire(`k${i}`)))
     await clock.settle()
-    expect(waits.filter(({ is }) => is() === 'rejected')).toHaveLength(20_000)
+    expect(waits.filter(({ state: is }) => is() === 'rejected')).toHaveLength(20_000)
   })
 })

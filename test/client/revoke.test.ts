@@ -1,9 +1,9 @@
 // `revoke` asks a holder to stop and leaves it the rest of its ttl. With `force`, the lease is lost.
 import { expect, it } from 'vitest'
-import { gate, setUp, track, watchSignal } from './world.js'
+import { createClientFixture, createGate, track, watchSignal } from './fixture.js'
 
 /** Starts work under a lease, revokes the key, and waits until the holder has learned of it. */
-async function revoked(world: ReturnType<typeof setUp>, options: { force?: boolean } = {}) {
+async function revoked(world: ReturnType<typeof createClientFixture>, options: { force?: boolean } = {}) {
   const { clock, client } = world
   const lease = await client().acquire('k')
   await client().revoke('k', options)
@@ -13,14 +13,14 @@ async function revoked(world: ReturnType<typeof setUp>, options: { force?: boole
 }
 
 it('hold succeeds if revoked work returns before the deadline, and only then does the next holder start', async () => {
-  const { clock, client, eventsOf } = setUp()
-  const finish = gate<string>()
+  const { clock, client, eventsOfType: eventsOf } = createClientFixture()
+  const finish = createGate<string>()
   const held = track(client().hold('k', async (lease) => [await finish.promise, lease.signal.aborted, lease.held]))
   const next = track(client().acquire('k', { waitMs: 60_000 }))
   await clock.settle()
   expect(await client().revoke('k')).toMatchObject([{ holder: 'process-1' }])
   await clock.advance(26_000)
-  expect(next.is()).toBe('waiting')
+  expect(next.state()).toBe('waiting')
   finish.open('done')
   await clock.advance(1)
   expect(held.value()).toEqual(['done', true, true])
@@ -29,21 +29,21 @@ it('hold succeeds if revoked work returns before the deadline, and only then doe
 })
 
 it('a revoked lease is not renewed again, and is lost at its deadline with the error of its signal', async () => {
-  const world = setUp()
+  const world = createClientFixture()
   const lease = await revoked(world)
   expect(lease.remainingMs).toBe(12_000)
   await world.clock.advance(12_000)
-  expect(world.eventsOf('lost')).toMatchObject([{ reason: 'revoked' }])
+  expect(world.eventsOfType('lost')).toMatchObject([{ reason: 'revoked' }])
   await expect(lease.renew()).rejects.toBe(lease.signal.reason)
   expect(world.net.callsOf('renew')).toHaveLength(1)
 })
 
 it('a lease that was revoked by force is lost at its next renewal', async () => {
-  expect((await revoked(setUp(), { force: true })).held).toBe(false)
+  expect((await revoked(createClientFixture(), { force: true })).held).toBe(false)
 })
 
 it('a lease that was revoked by force is lost although its key is held again', async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const lease = await client({ holder: 'same label' }).acquire('k')
   await client().revoke('k', { force: true })
   await client({ holder: 'same label' }).acquire('k')
@@ -52,13 +52,13 @@ it('a lease that was revoked by force is lost although its key is held again', a
 })
 
 it('a revoked lease is lost if the store cannot confirm that it still keeps others out', async () => {
-  const world = setUp()
+  const world = createClientFixture()
   world.net.always('inspect', { dropBefore: 'error' })
   expect((await revoked(world)).held).toBe(false)
 })
 
 it.each([0, 15_000])('renew() ends a lease that was revoked %i ms before', async (agoMs) => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   const lease = await client().acquire('k')
   await client().revoke('k')
   await clock.advance(agoMs)
@@ -68,7 +68,7 @@ it.each([0, 15_000])('renew() ends a lease that was revoked %i ms before', async
 })
 
 it('revoke asks all holders of a semaphore to stop, but not the callers that enter as they leave', async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const options = { limit: 2, waitMs: 60_000 }
   const holders = [await client().acquire('k', options), await client().acquire('k', options)]
   const next = track(client().acquire('k', options))

@@ -2,12 +2,12 @@
 import { expect, it } from 'vitest'
 import type { AcquireRequest, Lease } from '../../src/index.js'
 import { seededRandom } from '../../src/testing/index.js'
-import { setUp, track } from './world.js'
+import { createClientFixture, track } from './fixture.js'
 
 const READ = { limit: Number.POSITIVE_INFINITY }
 
 it('20 callers of one client with limit 5 work five at a time, in order, with one acquire each', async () => {
-  const { clock, client, net, sleep } = setUp({ localHandover: true })
+  const { clock, client, net, sleep } = createClientFixture({ localHandover: true })
   const leases = client()
   const startMs = clock.monoMs()
   const work = () => sleep(100).then(() => clock.monoMs() - startMs)
@@ -20,7 +20,7 @@ it('20 callers of one client with limit 5 work five at a time, in order, with on
 })
 
 it('400 callers of four clients keep 100 places busy, with at most four commands for each acquisition', async () => {
-  const { clock, client, net, sleep } = setUp()
+  const { clock, client, net, sleep } = createClientFixture()
   const startMs = clock.monoMs()
   const callers = [client(), client(), client(), client()].flatMap((leases) =>
     Array.from({ length: 100 }, async (_, i) => {
@@ -33,7 +33,7 @@ it('400 callers of four clients keep 100 places busy, with at most four commands
 })
 
 it("only one of a client's callers is in the store's queue, and all readers enter when the writer leaves", async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const writer = await client().acquire('k')
   const leases = client()
   const readers = track(Promise.all(Array.from({ length: 50 }, () => leases.acquire('k', READ))))
@@ -47,7 +47,7 @@ it("only one of a client's callers is in the store's queue, and all readers ente
 })
 
 it.each(['one client', 'separate clients'])('later readers wait behind a waiting writer (%s)', async (where) => {
-  const { clock, client } = setUp({ localHandover: true })
+  const { clock, client } = createClientFixture({ localHandover: true })
   const shared = client()
   const leases = () => (where === 'one client' ? shared : client())
   const [a, b] = [track(leases().acquire('k', READ)), track(leases().acquire('k', READ))]
@@ -59,23 +59,23 @@ it.each(['one client', 'separate clients'])('later readers wait behind a waiting
   for (const holder of [a, b, writer]) {
     await holder.value().release()
     await clock.advance(1)
-    states.push(`${writer.is()} ${reader.is()}`)
+    states.push(`${writer.state()} ${reader.state()}`)
   }
   expect(states).toEqual(['waiting waiting', 'resolved waiting', 'resolved resolved'])
 })
 
 it('a reader does not hand the key to a writer of its client while another process reads', async () => {
-  const { clock, client } = setUp({ localHandover: true })
+  const { clock, client } = createClientFixture({ localHandover: true })
   await client().acquire('k', READ)
   const leases = client()
   const [reader, writer] = [leases.acquire('k', READ), track(leases.acquire('k'))]
   expect(await (await reader).release()).toEqual({ is: 'released' })
   await clock.advance(100)
-  expect(writer.is()).toBe('waiting')
+  expect(writer.state()).toBe('waiting')
 })
 
 it('readers enter as soon as the writer in front of them gives up', async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const leases = client()
   await leases.acquire('k', READ)
   const writer = track(leases.acquire('k', { waitMs: 100 }))
@@ -86,7 +86,7 @@ it('readers enter as soon as the writer in front of them gives up', async () => 
 })
 
 it('simultaneous attempts get exactly the free places, and the smallest limit among the holders counts', async () => {
-  const { client, net } = setUp()
+  const { client, net } = createClientFixture()
   const leases = client()
   const results = await Promise.all([5, 1, 3, 5, 5].map((limit) => leases.tryAcquire('k', { limit })))
   expect(results.map((lease) => lease?.grant.limit)).toEqual([5, undefined, 3, 5, undefined])
@@ -95,7 +95,7 @@ it('simultaneous attempts get exactly the free places, and the smallest limit am
 })
 
 it('a wait that ends while places are changing hands fails with LeaseHeldError', async () => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   const leases = client()
   await leases.acquire('k', { limit: 2 })
   net.always('acquire', { delayAfterMs: 100 })
@@ -106,7 +106,7 @@ it('a wait that ends while places are changing hands fails with LeaseHeldError',
 })
 
 it('close() starts no reader when it rejects the writer in front of it', async () => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   const leases = client()
   await leases.acquire('k', READ)
   const waits = [track(leases.acquire('k')), track(leases.acquire('k', READ))]
@@ -117,14 +117,14 @@ it('close() starts no reader when it rejects the writer in front of it', async (
 })
 
 it('a place can be detached and adopted, and its grant keeps the limit that fences refuse', async () => {
-  const { client } = setUp()
+  const { client } = createClientFixture()
   const grant = (await client().acquire('k', READ)).detach()
   await expect(client().adopt(grant, { limit: 3 } as never)).rejects.toMatchObject({ option: 'limit' })
   expect((await client().adopt(grant)).grant).toEqual({ ...grant, limit: 1_000 })
 })
 
 it('minHoldMs keeps only the place of its own lease taken', async () => {
-  const { clock, client } = setUp()
+  const { clock, client } = createClientFixture()
   const leases = client()
   const run = async () => (await leases.tryHold('k', { limit: 2, minHoldMs: 1_000 }, () => {})).held
   expect([await run(), await run(), await run()]).toEqual([true, true, false])
@@ -133,7 +133,7 @@ it('minHoldMs keeps only the place of its own lease taken', async () => {
 })
 
 it('limit 1 appears neither in the request nor in the grant, and works on a store without the capability', async () => {
-  const { client, memory } = setUp()
+  const { client, memory } = createClientFixture()
   const requests: AcquireRequest[] = []
   const acquire = (request: AcquireRequest) => memory.acquire(request).finally(() => requests.push(request))
   const leases = client({ store: { ...memory, acquire, capabilities: { ...memory.capabilities, limit: false } } })
@@ -146,20 +146,20 @@ it('limit 1 appears neither in the request nor in the grant, and works on a stor
 
 it.each([0, -1, 1.5, 1_001, Number.NaN, '5', null])('limit %s is refused', async (limit) => {
   await expect(
-    setUp()
+    createClientFixture()
       .client()
       .acquire('k', { limit: limit as number }),
   ).rejects.toThrow('from 1 to 1000, or Infinity')
 })
 
 it('coalesce and createLeases refuse a limit', async () => {
-  const { client } = setUp()
+  const { client } = createClientFixture()
   await expect(client().coalesce('k', { limit: 2 }, () => {})).rejects.toMatchObject({ option: 'limit' })
   expect(() => client({ limit: 2 } as never)).toThrow('limit is not an option here')
 })
 
 it.each([1, 2, 3, 4, 5])('mixed limits, timeouts and lost messages never exceed a limit (seed %i)', async (seed) => {
-  const { clock, client, net, sleep } = setUp({ localHandover: true })
+  const { clock, client, net, sleep } = createClientFixture({ localHandover: true })
   const random = seededRandom(seed)
   const pick = <T>(...choices: T[]) => choices[Math.floor(random.unit() * choices.length)] as T
   const faults = [{ delayAfterMs: 5 }, { delayAfterMs: 20 }, {}, {}, { dropAfter: true }, { dropBefore: true }] as const

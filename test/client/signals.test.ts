@@ -1,11 +1,11 @@
 // A caller's signal ends its wait and is forwarded to `lease.signal`. A client adds one listener to it at most (G9).
 import { getEventListeners } from 'node:events'
 import { describe, expect, it } from 'vitest'
-import { setUp, track, watchSignal } from './world.js'
+import { createClientFixture, track, watchSignal } from './fixture.js'
 
 describe('a signal of the caller', () => {
   it('a signal that is already aborted rejects the call with its reason, and nothing is sent', async () => {
-    const { net, client } = setUp()
+    const { net, client } = createClientFixture()
     const leases = client()
     const why = new Error('not today')
     const options = { signal: AbortSignal.abort(why) }
@@ -20,12 +20,12 @@ describe('a signal of the caller', () => {
   })
 
   it('a signal ends an endless wait', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     await client().acquire('k')
     const controller = new AbortController()
     const waiting = track(client().acquire('k', { waitMs: Number.POSITIVE_INFINITY, signal: controller.signal }))
     await clock.advance(3_600_000)
-    expect(waiting.is()).toBe('waiting')
+    expect(waiting.state()).toBe('waiting')
     const why = new Error('enough')
     controller.abort(why)
     await clock.settle()
@@ -33,7 +33,7 @@ describe('a signal of the caller', () => {
   })
 
   it('a signal is forwarded to the lease, which stays held until it is released', async () => {
-    const { clock, client, holder } = setUp()
+    const { clock, client, readHolder: holder } = createClientFixture()
     const controller = new AbortController()
     const lease = await client().acquire('k', { signal: controller.signal })
     const seen = watchSignal(lease, clock)
@@ -47,7 +47,7 @@ describe('a signal of the caller', () => {
   })
 
   it('a signal that aborts during adopt reaches the adopted lease', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const { grant } = await client().acquire('k', { renew: false })
     const controller = new AbortController()
     net.next('renew', { delayAfterMs: 100 })
@@ -59,7 +59,7 @@ describe('a signal of the caller', () => {
   })
 
   it('1,000 waiters and holders add one listener to a signal, and remove it at the end', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const controller = new AbortController()
     const { signal } = controller
     const leases = client()
@@ -75,7 +75,7 @@ describe('a signal of the caller', () => {
   })
 
   it('a shared signal ends all waits without another request or an orphaned lease', async () => {
-    const { clock, memory, net, client } = setUp()
+    const { clock, memory, net, client } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'elsewhere', holder: 'elsewhere', ttlMs: 5_000 })
     const controller = new AbortController()
     const { signal } = controller
@@ -86,7 +86,7 @@ describe('a signal of the caller', () => {
     const why = new Error('shutdown')
     controller.abort(why)
     await clock.settle()
-    expect(waiting.every(({ is, error }) => is() === 'rejected' && error() === why)).toBe(true)
+    expect(waiting.every(({ state: is, error }) => is() === 'rejected' && error() === why)).toBe(true)
     await clock.advance(60_000)
     expect(net.callsOf('acquire')).toHaveLength(asked)
     expect((await memory.inspect('k'))?.changes).toBe(1)
@@ -95,7 +95,7 @@ describe('a signal of the caller', () => {
   })
 
   it('a holder that releases on a shared signal does not hand over to an aborted waiter', async () => {
-    const { clock, memory, client, holder } = setUp()
+    const { clock, memory, client, readHolder: holder } = createClientFixture()
     const controller = new AbortController()
     const { signal } = controller
     const leases = client()
@@ -104,7 +104,7 @@ describe('a signal of the caller', () => {
     const waiting = [1, 2, 3].map(() => track(leases.acquire('k', { signal })))
     controller.abort(new Error('shutdown'))
     await clock.settle()
-    expect(waiting.map(({ is }) => is())).toEqual(['rejected', 'rejected', 'rejected'])
+    expect(waiting.map(({ state: is }) => is())).toEqual(['rejected', 'rejected', 'rejected'])
     expect(await holder('k')).toBeUndefined()
     expect((await memory.inspect('k'))?.changes).toBe(1)
   })

@@ -5,12 +5,12 @@ import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
 import { faultyStore, seededRandom } from '../../src/testing/index.js'
-import { virtualApi } from '../stores/kubernetes/virtual.js'
-import { setUp, track } from './world.js'
+import { createVirtualApi } from '../stores/kubernetes/virtual-api.js'
+import { createClientFixture, track } from './fixture.js'
 
 describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfterMs) => {
   const slowWorld = () => {
-    const world = setUp()
+    const world = createClientFixture()
     world.net.always('any', { delayAfterMs })
     return world
   }
@@ -25,7 +25,7 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
   )
 
   it('runs a schedule and serves partitions without a failure', async () => {
-    const { clock, client, eventsOf } = slowWorld()
+    const { clock, client, eventsOfType: eventsOf } = slowWorld()
     const leases = client()
     let runs = 0
     leases.schedule('report', 120_000, () => void runs++)
@@ -35,7 +35,7 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
   })
 
   it('keeps the lease with a bounded number of renewals, and confirms its release', async () => {
-    const { clock, client, net, holder } = slowWorld()
+    const { clock, client, net, readHolder: holder } = slowWorld()
     const leases = client()
     const lease = await clock.advanceUntil(leases.acquire('k'))
     await clock.advance(150_000)
@@ -45,7 +45,7 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
   })
 
   it('refuses a taken key, confirms the withdrawal, and lets a grant be adopted', async () => {
-    const { clock, client, memory, eventsOf } = slowWorld()
+    const { clock, client, memory, eventsOfType: eventsOf } = slowWorld()
     const grant = { key: 'k', claim: 'c', holder: 'elsewhere', token: 1 }
     await memory.acquire({ ...grant, ttlMs: 600_000 })
     expect(await clock.advanceUntil(client().tryAcquire('k'))).toBeNull()
@@ -63,7 +63,7 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
 
   it('confirms a renewal of the application when the store has only just become slow', async () => {
     for (const renew of [true, false]) {
-      const { clock, client, net } = setUp()
+      const { clock, client, net } = createClientFixture()
       const lease = await client().acquire('k', { renew })
       await clock.advance(5_000)
       net.always('any', { delayAfterMs })
@@ -95,7 +95,7 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
   })
 
   it('grants and keeps a lease as the nodes of a quorum, one of which hangs', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const nodes = [1, 2, 3].map(() => faultyStore(memoryStore({ clock }), { clock }))
     for (const node of nodes) node.always('any', { delayAfterMs })
     nodes[0]?.hang()
@@ -109,17 +109,17 @@ describe.each([2_300, 9_000])('a store whose answers are %i ms late', (delayAfte
 })
 
 it('on Kubernetes with answers 3 s late, a new key is granted, kept and released', async () => {
-  const { clock, api, delay } = virtualApi()
+  const { clock, api, delay } = createVirtualApi()
   delay.afterMs = 3_000
   const store = kubernetesStore(api, { namespace: 'default', clock, random: seededRandom(1) })
-  const lease = await clock.advanceUntil(setUp().client({ store, clock }).tryAcquire('k'))
+  const lease = await clock.advanceUntil(createClientFixture().client({ store, clock }).tryAcquire('k'))
   await clock.advance(200_000)
   expect(lease?.held).toBe(true)
   expect(await clock.advanceUntil(Promise.resolve(lease?.release()))).toEqual({ is: 'released' })
 })
 
 it('a grant that takes almost half of the ttl is renewed in time', async () => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   net.always('acquire', { delayAfterMs: 14_000 })
   const lease = await clock.advanceUntil(client().tryAcquire('k'))
   await clock.advance(60_000)
@@ -127,7 +127,7 @@ it('a grant that takes almost half of the ttl is renewed in time', async () => {
 })
 
 it('renew() repeats a lost request, and fails after 14 s on an unresponsive store', async () => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   const lease = await client().acquire('k', { renew: false })
   net.next('renew', { dropBefore: true })
   await clock.advanceUntil(lease.renew())
@@ -135,13 +135,13 @@ it('renew() repeats a lost request, and fails after 14 s on an unresponsive stor
   net.hang()
   const renewal = track(lease.renew())
   await clock.advance(13_999)
-  expect(renewal.is()).toBe('waiting')
+  expect(renewal.state()).toBe('waiting')
   await clock.advance(1)
   expect(renewal.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
 })
 
 it('a late grant ends the sleep of a waiting caller', async () => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   net.always('acquire', { delayAfterMs: 5_000 })
   net.dropWakeUps = true
   const lease = await clock.advanceUntil(client().acquire('k', { retry: () => 60_000 }))
@@ -153,17 +153,17 @@ it.each([
   [{ waitMs: 5_000 }, 5_000],
   [{ waitMs: 0, callTimeoutMs: 2_000 }, 4_000],
 ])('an acquire with %j on an unresponsive store fails after %i ms', async (options, afterMs) => {
-  const { clock, client, net } = setUp({ givesUp: false })
+  const { clock, client, net } = createClientFixture({ enforcesTimeouts: false })
   net.hang()
   const acquiring = track(client().acquire('k', options))
   await clock.advance(afterMs - 1)
-  expect(acquiring.is()).toBe('waiting')
+  expect(acquiring.state()).toBe('waiting')
   await clock.advance(1)
   expect(acquiring.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
 })
 
 it("an error that arrives late is a single attempt's error, and the cause of later timeouts", async () => {
-  const { clock, client, net, eventsOf } = setUp()
+  const { clock, client, net, eventsOfType: eventsOf } = createClientFixture()
   const fail = new StoreError('the pool has no free connection', { outcome: 'none' })
   net.always('acquire', { delayBeforeMs: 5_000, fail })
   await expect(clock.advanceUntil(client().tryAcquire('k'))).rejects.toBe(fail)
@@ -172,7 +172,7 @@ it("an error that arrives late is a single attempt's error, and the cause of lat
 })
 
 it('a lease is renewed on if a late answer makes a renewal due while a lost retry is still pending', async () => {
-  const { clock, client, net } = setUp()
+  const { clock, client, net } = createClientFixture()
   const lease = await clock.advanceUntil(client().acquire('k', { renewEveryMs: 1_000 }))
   net.next('renew', { delayAfterMs: 3_000 }, { dropBefore: true })
   await clock.advance(60_000)

@@ -11,7 +11,7 @@ import {
   type Situation,
   StoreError,
 } from '../../src/index.js'
-import { setUp, track } from './world.js'
+import { createClientFixture, track } from './fixture.js'
 
 const SOON: Situation = {
   attempt: 1,
@@ -24,7 +24,7 @@ const SOON: Situation = {
 
 describe('a wait', () => {
   it('a wait ends as soon as the key is released', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k')
     const waiting = track(client().acquire('k'))
     await clock.advance(3_210)
@@ -37,17 +37,17 @@ describe('a wait', () => {
   it.each([true, false])(
     'without wake-ups, a wait ends within the remaining ttl and one poll (fair: %s)',
     async (fair) => {
-      const { clock, memory, net, client } = setUp({ fair })
+      const { clock, memory, net, client } = createClientFixture({ fair })
       await memory.acquire({ key: 'k', claim: 'dead', holder: 'dead', ttlMs: 7_300 })
       net.dropWakeUps = true
       const waiting = track(client().acquire('k', { waitMs: 60_000 }))
       await clock.advance(7_300 + 1_000)
-      expect(waiting.is()).toBe('resolved')
+      expect(waiting.state()).toBe('resolved')
     },
   )
 
   it('waits for many keys poll on shared ticks', async () => {
-    const { clock, memory, net, client } = setUp()
+    const { clock, memory, net, client } = createClientFixture()
     const keys = Array.from({ length: 200 }, (_, i) => `k${i}`)
     for (const key of keys) await memory.acquire({ key, claim: 'other', holder: 'other', ttlMs: 3_600_000 })
     const leases = client()
@@ -67,18 +67,18 @@ describe('a wait', () => {
   })
 
   it.each([true, false])('without wake-ups, a wait ends within one poll after the release (fair: %s)', async (fair) => {
-    const { clock, net, client } = setUp({ fair })
+    const { clock, net, client } = createClientFixture({ fair })
     const lease = await client().acquire('k')
     net.dropWakeUps = true
     const waiting = track(client().acquire('k', { waitMs: 60_000 }))
     await clock.advance(5_000)
     await lease.release()
     await clock.advance(1_000)
-    expect(waiting.is()).toBe('resolved')
+    expect(waiting.state()).toBe('resolved')
   })
 
   it('a failed watch is reported and reopened while the waiter keeps polling', async () => {
-    const { clock, net, client, eventsOf } = setUp()
+    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 60_000 })
     const store = {
       ...net,
@@ -92,7 +92,7 @@ describe('a wait', () => {
     expect(eventsOf('watch-failed')[0]).toMatchObject({ key: 'k', cause: { message: 'no more connections' } })
     await lease.release()
     await clock.advance(1_000)
-    expect(waiting.is()).toBe('resolved')
+    expect(waiting.state()).toBe('resolved')
     const failures = eventsOf('watch-failed').length
     await waiting.value().release()
     await clock.advance(10_000)
@@ -101,7 +101,7 @@ describe('a wait', () => {
   })
 
   it('waitMs 0 makes one attempt, and repeats a request whose reply was lost with the same claim', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.next('acquire', { dropAfter: true })
     const lease = track(client().acquire('k', { waitMs: 0 }))
     await clock.advance(2_000)
@@ -111,7 +111,7 @@ describe('a wait', () => {
   })
 
   it('waitMs 0 waits for a new record, and the ttl counts from the granted request', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     let createdMs = Number.NaN
     const store: LeaseStore = {
       ...net,
@@ -131,7 +131,7 @@ describe('a wait', () => {
   })
 
   it('an attempt stops waiting for a record that stays new, and sends nothing after an abort', async () => {
-    const { clock, net, client } = setUp({ fair: false })
+    const { clock, net, client } = createClientFixture({ fair: false })
     let asked = 0
     const store: LeaseStore = {
       ...net,
@@ -155,18 +155,18 @@ describe('a wait', () => {
   })
 
   it("a wait that times out during its first attempt ends with that attempt's answer", async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.next('acquire', { delayAfterMs: 1_000 })
     const waiting = track(client().acquire('k', { waitMs: 100 }))
     await clock.advance(999)
-    expect(waiting.is()).toBe('waiting')
+    expect(waiting.state()).toBe('waiting')
     await clock.advance(1)
     expect(waiting.value().held).toBe(true)
   })
 
   it('a wait ends with the last answer, whether that is an outage or a refusal', async () => {
     for (const last of ['outage', 'held']) {
-      const { clock, memory, net, client } = setUp()
+      const { clock, memory, net, client } = createClientFixture()
       await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 600_000 })
       const outage = { dropBefore: 'error' as const }
       net.next('acquire', ...(last === 'outage' ? [{}, {}, {}] : [outage, outage, outage]))
@@ -178,7 +178,7 @@ describe('a wait', () => {
   })
 
   it('a waiter backs off while the store fails', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.always('acquire', { dropBefore: 'error' })
     net.dropWakeUps = true
     const waiting = track(client().acquire('k', { waitMs: 60_000 }))
@@ -188,7 +188,7 @@ describe('a wait', () => {
   })
 
   it('an error other than StoreError ends the wait at once', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const mine = new InvalidArgumentError('key', 'k', 'is not a name on this store')
     net.always('acquire', { fail: mine })
     const waiting = track(client().acquire('k'))
@@ -198,7 +198,7 @@ describe('a wait', () => {
   })
 
   it.each(['from the start', 'in the middle'])('a permanent error ends the wait at once, %s', async (when) => {
-    const { clock, memory, net, client } = setUp({ fair: false })
+    const { clock, memory, net, client } = createClientFixture({ fair: false })
     const missing = new StoreError('the right to update is missing', { outcome: 'none', permanent: true })
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 600_000 })
     if (when === 'in the middle') net.next('acquire', {}, {})
@@ -210,16 +210,16 @@ describe('a wait', () => {
   })
 
   it('a wait continues through temporary errors', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.next('acquire', ...Array.from({ length: 5 }, () => ({ fail: new StoreError('busy', { outcome: 'none' }) })))
     const waiting = track(client().acquire('k', { waitMs: Number.POSITIVE_INFINITY }))
     await clock.advance(10_000)
-    expect(waiting.is()).toBe('resolved')
+    expect(waiting.state()).toBe('resolved')
   })
 })
 
 it('a wake-up that comes with a token, as some stores send it, is a wake-up like any other', async () => {
-  const { clock, memory, net, client } = setUp()
+  const { clock, memory, net, client } = createClientFixture()
   const other = await client().acquire('k')
   const watch = async function* (...args: Parameters<NonNullable<typeof memory.watch>>) {
     for await (const _ of memory.watch?.(...args) ?? []) yield { token: 1_000_000 }
@@ -236,7 +236,7 @@ it('a wake-up that comes with a token, as some stores send it, is a wake-up like
 
 describe('a retry policy', () => {
   it('a policy receives the attempt, the elapsed time, and the holder or the error', async () => {
-    const { clock, memory, net, client } = setUp({ fair: false })
+    const { clock, memory, net, client } = createClientFixture({ fair: false })
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 5_000 })
     net.dropWakeUps = true
     net.next('acquire', {}, { dropBefore: 'error' })
@@ -258,16 +258,16 @@ describe('a retry policy', () => {
   })
 
   it("a policy's delay is cut short when the holder's lease expires", async () => {
-    const { clock, memory, net, client } = setUp({ fair: false })
+    const { clock, memory, net, client } = createClientFixture({ fair: false })
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 500 })
     net.dropWakeUps = true
     const waiting = track(client().acquire('k', { retry: () => 3_600_000, waitMs: 60_000 }))
     await clock.advance(501)
-    expect(waiting.is()).toBe('resolved')
+    expect(waiting.state()).toBe('resolved')
   })
 
   it("a slow policy does not lose its place in the store's queue", async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 60_000 })
     const patient = track(client().acquire('k', { waitMs: 120_000, retry: () => 60_000 }))
     await clock.advance(100)
@@ -275,7 +275,7 @@ describe('a retry policy', () => {
     await clock.advance(10_000)
     await lease.release()
     await clock.settle()
-    expect([patient.is(), later.is()]).toEqual(['resolved', 'waiting'])
+    expect([patient.state(), later.state()]).toEqual(['resolved', 'waiting'])
   })
 
   it.each([
@@ -283,7 +283,7 @@ describe('a retry policy', () => {
     ['fixed with maxAttempts', fixed({ delayMs: 10, maxAttempts: 4 }), 4],
     ['exponential with maxAttempts', exponential({ minMs: 1, maxMs: 9, maxAttempts: 5 }), 5],
   ] as const)('%s asks as often as it says', async (_, retry, attempts) => {
-    const { clock, memory, net, client } = setUp({ fair: false })
+    const { clock, memory, net, client } = createClientFixture({ fair: false })
     net.dropWakeUps = true
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 600_000 })
     const waiting = track(client().acquire('k', { retry, waitMs: Number.POSITIVE_INFINITY }))
@@ -293,7 +293,7 @@ describe('a retry policy', () => {
   })
 
   it("wake-ups change neither a policy's intervals nor its number of attempts", async () => {
-    const { clock, memory, net, client } = setUp({ fair: false })
+    const { clock, memory, net, client } = createClientFixture({ fair: false })
     await memory.acquire({ key: 'k', claim: 'c0', holder: 'other', ttlMs: 600_000 })
     const startMs = clock.monoMs()
     const seen: [number, number][] = []
@@ -315,7 +315,7 @@ describe('a retry policy', () => {
   })
 
   it('noRetry is refused at once if another caller of the client holds the key', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client({ holder: 'me' })
     await leases.acquire('k')
     const waiting = track(leases.acquire('k', { retry: noRetry }))
@@ -324,7 +324,7 @@ describe('a retry policy', () => {
   })
 
   it('noRetry gets a key that another caller of the client is releasing', async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     void lease.release()
@@ -334,7 +334,7 @@ describe('a retry policy', () => {
   })
 
   it("a policy's attempts and delays also apply in the local queue", async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
     const seen: [number, number][] = []
@@ -350,24 +350,24 @@ describe('a retry policy', () => {
     await clock.advance(700)
     await lease.release()
     await clock.settle()
-    expect(granted.is()).toBe('resolved')
+    expect(granted.state()).toBe('resolved')
   })
 
   it("polls that keep a place in the store's queue do not count as attempts", async () => {
-    const { clock, client } = setUp()
+    const { clock, client } = createClientFixture()
     const lease = await client().acquire('k')
     const waiting = track(client().acquire('k', { retry: fixed({ delayMs: 5_000, maxAttempts: 3 }), waitMs: 30_000 }))
     await clock.advance(8_000)
-    expect(waiting.is()).toBe('waiting')
+    expect(waiting.state()).toBe('waiting')
     await lease.release()
     await clock.settle()
-    expect(waiting.is()).toBe('resolved')
+    expect(waiting.state()).toBe('resolved')
   })
 
   it.each([Number.NaN, -1, undefined, '5', {}])(
     'a policy that returns %s is refused, and its claim is withdrawn',
     async (bad) => {
-      const { clock, memory, client } = setUp()
+      const { clock, memory, client } = createClientFixture()
       await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 600_000 })
       const waiting = track(client().acquire('k', { retry: () => bad as number }))
       await clock.settle()
@@ -379,7 +379,7 @@ describe('a retry policy', () => {
   )
 
   it('a policy that throws ends the wait with its error', async () => {
-    const { clock, memory, client } = setUp()
+    const { clock, memory, client } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 600_000 })
     const mine = new Error('mine')
     const retry = () => {
@@ -445,7 +445,7 @@ it.each([
   ['an async policy', () => Promise.reject(new Error('broken'))],
   ['an async policy of another realm', runInNewContext('async () => { throw new Error("broken") }')],
 ])('%s that throws is an invalid option, and no unhandled rejection', async (_, retry) => {
-  const { clock, client, eventsOf } = setUp()
+  const { clock, client, eventsOfType: eventsOf } = createClientFixture()
   const holder = client()
   await holder.acquire('k')
   const calls = [holder, client()].map((leases) => track(leases.acquire('k', { retry })))

@@ -1,21 +1,21 @@
 // A caller that gives up withdraws its claim, so that a delayed request cannot leave an orphaned lease (G6).
 import { describe, expect, it } from 'vitest'
 import type { LeaseStore } from '../../src/index.js'
-import { gate, setUp, track, type World } from './world.js'
+import { type ClientFixture, createClientFixture, createGate, track } from './fixture.js'
 
-const claimsOf = (world: World, operation: 'acquire' | 'withdraw') =>
+const claimsOf = (world: ClientFixture, operation: 'acquire' | 'withdraw') =>
   world.net.callsOf(operation).map(({ request }) => request.claim)
 
 /** Lets all delayed requests arrive, and returns the holder of the key. */
-async function holderInTheEnd(world: World): Promise<string | undefined> {
+async function holderInTheEnd(world: ClientFixture): Promise<string | undefined> {
   world.net.heal()
   await world.clock.advance(2_000)
-  return world.holder('k')
+  return world.readHolder('k')
 }
 
 describe('an abandoned acquire', () => {
   it('a claim is withdrawn if its caller aborts while the request is in flight', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net, client } = world
     net.next('acquire', { hang: true })
     const controller = new AbortController()
@@ -23,14 +23,14 @@ describe('an abandoned acquire', () => {
     await clock.settle()
     controller.abort(new Error('stop'))
     await clock.settle()
-    expect(given.is()).toBe('rejected')
+    expect(given.state()).toBe('rejected')
     expect(claimsOf(world, 'withdraw')).toEqual(claimsOf(world, 'acquire'))
     expect(await holderInTheEnd(world)).toBeUndefined()
     expect(claimsOf(world, 'acquire')).toHaveLength(1)
   })
 
   it('a claim is withdrawn if its caller aborts in the turn of the grant', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, memory, net, client } = world
     await memory.acquire({ key: 'k', claim: 'elsewhere', holder: 'elsewhere', ttlMs: 300 })
     const controller = new AbortController()
@@ -50,15 +50,15 @@ describe('an abandoned acquire', () => {
     }
     const given = track(client({ store }).acquire('k', { signal: controller.signal }))
     await clock.advance(1_000)
-    expect(given.is()).toBe('rejected')
+    expect(given.state()).toBe('rejected')
     expect(granted).toHaveLength(1)
     expect(claimsOf(world, 'withdraw')).toEqual(granted)
     await clock.advance(1_000)
-    expect(await world.holder('k')).toBeUndefined()
+    expect(await world.readHolder('k')).toBeUndefined()
   })
 
   it('a claim is withdrawn if waitMs ends while a later request is in flight', async () => {
-    const world = setUp({ fair: false })
+    const world = createClientFixture({ fair: false })
     const { clock, memory, net, client } = world
     const elsewhere = { key: 'k', claim: 'elsewhere', holder: 'elsewhere', ttlMs: 300, token: 1 }
     await memory.acquire(elsewhere)
@@ -72,7 +72,7 @@ describe('an abandoned acquire', () => {
   })
 
   it('a grant that is answered too late to be of use is withdrawn, and the next attempt has a new claim', async () => {
-    const world = setUp({ givesUp: false })
+    const world = createClientFixture({ enforcesTimeouts: false })
     const { clock, net, client } = world
     net.next('acquire', { delayAfterMs: 900 })
     const asked = client().acquire('k', {
@@ -89,7 +89,7 @@ describe('an abandoned acquire', () => {
     net.next('acquire', { delayAfterMs: 950 })
     const slow = track(client().acquire('k2', { ttlMs: 1_000, marginMs: 100, callTimeoutMs: 2_000, renew: false }))
     await clock.advance(960)
-    await clock.advanceUntil(() => slow.is() !== 'waiting')
+    await clock.advanceUntil(() => slow.state() !== 'waiting')
     const [first, second] = net.callsOf('acquire').filter(({ request }) => request.key === 'k2')
     expect(second?.request.claim).not.toBe(first?.request.claim)
     expect(claimsOf(world, 'withdraw')).toEqual([first?.request.claim])
@@ -97,7 +97,7 @@ describe('an abandoned acquire', () => {
   })
 
   it('a claim is withdrawn if both its request and the repeat have an unknown outcome', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net, client } = world
     net.always('acquire', { dropAfter: true })
     const tried = track(client().tryAcquire('k', { ttlMs: 60_000, callTimeoutMs: 100 }))
@@ -106,11 +106,11 @@ describe('an abandoned acquire', () => {
     const [first, second] = claimsOf(world, 'acquire')
     expect(second).toBe(first)
     expect(claimsOf(world, 'withdraw')).toEqual([first])
-    expect(await world.holder('k')).toBeUndefined()
+    expect(await world.readHolder('k')).toBeUndefined()
   })
 
   it('a claim whose request was certainly not applied is not withdrawn', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     net.always('acquire', { dropBefore: 'error' })
     const tried = track(client().tryAcquire('k'))
     await clock.advance(5_000)
@@ -119,7 +119,7 @@ describe('an abandoned acquire', () => {
   })
 
   it('a claim is withdrawn if its caller aborts between the timeout and the grant', async () => {
-    const world = setUp({ givesUp: false })
+    const world = createClientFixture({ enforcesTimeouts: false })
     const { clock, memory, net, client } = world
     net.always('acquire', { delayAfterMs: 500 })
     const controller = new AbortController()
@@ -128,15 +128,15 @@ describe('an abandoned acquire', () => {
     )
     net.dropWakeUps = true
     await clock.advance(499)
-    expect(waiting.is()).toBe('waiting')
+    expect(waiting.state()).toBe('waiting')
     expect((await memory.inspect('k'))?.state).toBe('held')
     controller.abort()
     await clock.settle()
-    expect(await world.holder('k')).toBeUndefined()
+    expect(await world.readHolder('k')).toBeUndefined()
   })
 
   it("a withdrawn claim leaves its place in the store's queue to the next", async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, memory, client } = world
     await client().acquire('k')
     const controller = new AbortController()
@@ -145,12 +145,12 @@ describe('an abandoned acquire', () => {
     expect((await memory.inspect('k'))?.waiters).toHaveLength(1)
     controller.abort()
     await clock.settle()
-    expect(waiting.is()).toBe('rejected')
+    expect(waiting.state()).toBe('rejected')
     expect((await memory.inspect('k'))?.waiters).toEqual([])
   })
 
   it('a claim is withdrawn if only a late answer shows that it was queued', async () => {
-    const world = setUp({ givesUp: false })
+    const world = createClientFixture({ enforcesTimeouts: false })
     const { clock, memory, net, client } = world
     await client().acquire('k')
     net.always('acquire', { delayAfterMs: 500 })
@@ -160,14 +160,14 @@ describe('an abandoned acquire', () => {
     await clock.advance(1_000)
     controller.abort()
     await clock.settle()
-    expect(waiting.is()).toBe('rejected')
+    expect(waiting.state()).toBe('rejected')
     expect((await memory.inspect('k'))?.waiters).toEqual([])
   })
 })
 
 describe('a waiter that gave up', () => {
   it.each(['aborted', 'timed out'])('a waiter that has %s sends only one withdrawal', async (how) => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net, client } = world
     const lease = await client().acquire('k')
     const controller = new AbortController()
@@ -176,7 +176,7 @@ describe('a waiter that gave up', () => {
     await clock.advance(1_500)
     if (how === 'aborted') controller.abort()
     await clock.settle()
-    expect(waiting.is()).toBe('rejected')
+    expect(waiting.state()).toBe('rejected')
     const sent = net.calls.length
     // After a timeout, the error asks how long the key has been held.
     const last = how === 'aborted' ? ['withdraw'] : ['inspect', 'withdraw']
@@ -193,7 +193,7 @@ describe('a waiter that gave up', () => {
 })
 
 describe('a lease that was lost with a request on its way', () => {
-  const lose = async (world: World) => {
+  const lose = async (world: ClientFixture) => {
     const { clock, net, client } = world
     const lease = await client().acquire('k', { ttlMs: 10_000, marginMs: 1_000 })
     await clock.advance(4_000)
@@ -204,7 +204,7 @@ describe('a lease that was lost with a request on its way', () => {
   }
 
   it('a lost lease with a request in flight is withdrawn at its known expiry, not earlier', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net } = world
     const lease = await lose(world)
     await clock.advance(999)
@@ -214,7 +214,7 @@ describe('a lease that was lost with a request on its way', () => {
   })
 
   it('a lost lease with a request in flight is withdrawn as soon as it is released', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { net } = world
     const lease = await lose(world)
     expect(await lease.release()).toEqual({ is: 'lost', reason: 'deadline' })
@@ -224,7 +224,7 @@ describe('a lease that was lost with a request on its way', () => {
   })
 
   it('a lost lease is withdrawn only once', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const lease = await lose(world)
     await world.clock.advance(1_000)
     await lease.release()
@@ -233,7 +233,7 @@ describe('a lease that was lost with a request on its way', () => {
   })
 
   it('a lost lease is withdrawn if one of its acquires may still arrive', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net, client } = world
     net.next('acquire', { delayBeforeMs: 30_000 })
     const asked = track(client().acquire('k', { ttlMs: 10_000, marginMs: 1_000, callTimeoutMs: 100, renew: false }))
@@ -242,11 +242,11 @@ describe('a lease that was lost with a request on its way', () => {
     await clock.advance(12_000)
     expect([lease.held, claimsOf(world, 'withdraw')]).toEqual([false, [lease.grant.claim]])
     await clock.advance(30_000)
-    expect(await world.holder('k')).toBeUndefined()
+    expect(await world.readHolder('k')).toBeUndefined()
   })
 
   it('a lost lease is withdrawn if a renewal has an unknown outcome', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net, client } = world
     const cause = new Error('locked row')
     const store: LeaseStore = { ...net, renew: async (leases) => leases.map(() => ({ is: 'unknown', cause })) }
@@ -258,7 +258,7 @@ describe('a lease that was lost with a request on its way', () => {
   })
 
   it('a lost lease is withdrawn if a renewal is confirmed after the loss', async () => {
-    const world = setUp({ givesUp: false })
+    const world = createClientFixture({ enforcesTimeouts: false })
     const { clock, net, client } = world
     const lease = await client().acquire('k', { ttlMs: 10_000, marginMs: 1_000, renew: false, callTimeoutMs: 500 })
     await clock.advance(8_000)
@@ -268,13 +268,13 @@ describe('a lease that was lost with a request on its way', () => {
     expect(renewal.error()).toMatchObject({ code: 'STORE_ERROR' })
     await clock.advance(1_000)
     expect(claimsOf(world, 'withdraw')).toEqual([lease.grant.claim])
-    expect(await world.holder('k')).toBeUndefined()
+    expect(await world.readHolder('k')).toBeUndefined()
   })
 
   it('a lease is withdrawn if a confirmation is the first thing to run after a long block', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net, client } = world
-    const answer = gate()
+    const answer = createGate()
     const store: LeaseStore = {
       ...net,
       renew: async (leases) => {
@@ -295,7 +295,7 @@ describe('a lease that was lost with a request on its way', () => {
   })
 
   it('a lost lease without requests in flight is left to expire', async () => {
-    const { clock, net, client } = setUp()
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 1_000, renew: false })
     await clock.advance(30_000)
     expect(lease.held).toBe(false)
@@ -303,7 +303,7 @@ describe('a lease that was lost with a request on its way', () => {
   })
 
   it('releasing a lost lease before its expiry frees the key early', async () => {
-    const { clock, net, client, holder } = setUp()
+    const { clock, net, client, readHolder: holder } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 10_000, marginMs: 5_000, renew: false })
     await clock.advance(5_000)
     expect(await lease.release()).toEqual({ is: 'lost', reason: 'deadline' })
@@ -317,7 +317,7 @@ describe('a handover that is given up', () => {
   it.each(['aborted', 'closed'])(
     'a handover that is %s withdraws both claims, and the next waiter asks again',
     async (how) => {
-      const world = setUp()
+      const world = createClientFixture()
       const { clock, net, client } = world
       const leases = client()
       const lease = await leases.acquire('k', { ttlMs: 60_000 })
@@ -330,7 +330,7 @@ describe('a handover that is given up', () => {
       if (how === 'aborted') controller.abort(new Error('stop'))
       else void leases.close()
       await clock.settle()
-      expect(next.is()).toBe('rejected')
+      expect(next.state()).toBe('rejected')
       expect(released.value()).toMatchObject({ is: 'unknown' })
       const [, handedOver] = claimsOf(world, 'acquire')
       expect(claimsOf(world, 'withdraw').sort()).toEqual([lease.grant.claim, handedOver].sort())
@@ -339,13 +339,13 @@ describe('a handover that is given up', () => {
         expect(afterNext.value().token).toBe(2)
         expect(net.callsOf('acquire').at(-1)?.request.replaces).toBeUndefined()
         await afterNext.value().release()
-      } else expect(afterNext.is()).toBe('rejected')
+      } else expect(afterNext.state()).toBe('rejected')
       expect(await holderInTheEnd(world)).toBeUndefined()
     },
   )
 
   it('if the store refuses the new claim as ended, the handover is repeated with another', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, memory, net, client } = world
     const leases = client()
     const lease = await leases.acquire('k', { ttlMs: 60_000 })
@@ -364,7 +364,7 @@ describe('a handover that is given up', () => {
 })
 
 describe('a withdrawal', () => {
-  const giveUp = async (world: World, keys = ['k']) => {
+  const giveUp = async (world: ClientFixture, keys = ['k']) => {
     const { clock, net, client } = world
     net.hang('acquire')
     const controller = new AbortController()
@@ -376,8 +376,8 @@ describe('a withdrawal', () => {
   }
 
   it('a withdrawal is retried with backoff until it is confirmed, and each failure is reported', async () => {
-    const world = setUp()
-    const { clock, net, eventsOf } = world
+    const world = createClientFixture()
+    const { clock, net, eventsOfType: eventsOf } = world
     net.always('withdraw', { fail: new Error('down') })
     await giveUp(world)
     await clock.advance(30_000)
@@ -390,12 +390,12 @@ describe('a withdrawal', () => {
     net.heal()
     await clock.advance(10_000)
     expect(net.callsOf('withdraw')).toHaveLength(tries + 1)
-    expect(await world.holder('k')).toBeUndefined()
+    expect(await world.readHolder('k')).toBeUndefined()
   })
 
   it('a withdrawal that keeps failing is finally given up and reported', async () => {
-    const world = setUp()
-    const { clock, net, eventsOf } = world
+    const world = createClientFixture()
+    const { clock, net, eventsOfType: eventsOf } = world
     net.always('withdraw', { fail: new Error('down') })
     await giveUp(world)
     await clock.advance(120_000)
@@ -407,7 +407,7 @@ describe('a withdrawal', () => {
   })
 
   it('an unanswered withdrawal does not keep the process alive', async () => {
-    const world = setUp({ givesUp: false })
+    const world = createClientFixture({ enforcesTimeouts: false })
     const { clock, net } = world
     net.hang('withdraw')
     await giveUp(world)
@@ -417,7 +417,7 @@ describe('a withdrawal', () => {
   })
 
   it('a thousand withdrawals are not sent at once, and do not keep the process alive', async () => {
-    const world = setUp()
+    const world = createClientFixture()
     const { clock, net } = world
     net.always('withdraw', { delayAfterMs: 100 })
     await giveUp(

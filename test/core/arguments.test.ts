@@ -14,7 +14,7 @@ import { mysqlRecords, mysqlStore } from '../../src/stores/mysql/index.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../src/stores/postgres/index.js'
 import { sqliteTransactionRecords } from '../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { captureWarnings } from './printed.js'
+import { captureWarnings } from './capture-warnings.js'
 
 // These pools never connect.
 const nowhere = join(tmpdir(), 'holdfast-no-socket')

@@ -3,7 +3,7 @@ import { afterEach, expect, it, vi } from 'vitest'
 import { once } from '../../src/idempotency/index.js'
 import { createLeases } from '../../src/index.js'
 import { memoryRecords, memoryStore } from '../../src/stores/memory/index.js'
-import { held, watched } from '../idempotency/world.js'
+import { createPendingWork, trackPromise } from '../idempotency/fixture.js'
 
 afterEach(() => vi.useRealTimers())
 
@@ -39,9 +39,9 @@ it("after an earlier test's fake timers are discarded, once on a new store renew
   await vi.advanceTimersByTimeAsync(1_000)
 
   const records = memoryRecords()
-  const payment = held<string>()
+  const payment = createPendingWork<string>()
   const first = once(records, options, payment.work)
-  const repeat = watched(once(records, { ...options, waitMs: 2_000 }, () => 'paid twice'))
+  const repeat = trackPromise(once(records, { ...options, waitMs: 2_000 }, () => 'paid twice'))
   await vi.advanceTimersByTimeAsync(3_000)
   expect(repeat.error).toMatchObject({ code: 'IN_PROGRESS' })
   payment.end('paid')

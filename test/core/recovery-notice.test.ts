@@ -1,15 +1,15 @@
 // When a lease client prints that its store works again, in virtual time.
 import { beforeEach, expect, it, vi } from 'vitest'
 import { type ClientOptions, type LeaseClient, type LeaseStore, StoreError } from '../../src/index.js'
-import { setUp, type World } from '../client/world.js'
-import { captureWarnings } from './printed.js'
+import { type ClientFixture, createClientFixture } from '../client/fixture.js'
+import { captureWarnings } from './capture-warnings.js'
 
 const DOWN = { fail: new StoreError('connection refused', { outcome: 'none' }) }
 
-let world: World
+let world: ClientFixture
 let printed: string[]
 beforeEach(() => {
-  world = setUp()
+  world = createClientFixture()
   printed = captureWarnings()
 })
 
@@ -60,7 +60,7 @@ it('a client whose listener replaces the warnings prints no recovery', async () 
   await outageFor(7, leases)
   await useFor(100, leases)
 
-  expect(world.eventsOf('store-failing')).toHaveLength(1)
+  expect(world.eventsOfType('store-failing')).toHaveLength(1)
   expect(printed).toEqual([])
 })
 
@@ -69,7 +69,7 @@ it('the recovery cancels the pending count of repeats', async () => {
   await outageFor(20, leases)
   await useFor(100, leases)
 
-  expect(world.eventsOf('store-failing').length).toBeGreaterThan(1)
+  expect(world.eventsOfType('store-failing').length).toBeGreaterThan(1)
   expect(printedCodes()).toEqual(['STORE_FAILING', 'STORE_RECOVERED'])
 })
 

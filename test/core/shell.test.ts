@@ -5,8 +5,8 @@ import { memoryStore } from '../../src/stores/memory/index.js'
 import { rerunCommand } from '../../src/tasks/schedule/rerun-command.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { createWorkspace, waitUntil } from '../cli/harness.js'
-import { pasted } from './pasted.js'
-import { captureWarnings } from './printed.js'
+import { captureWarnings } from './capture-warnings.js'
+import { parseWithShell } from './shell-arguments.js'
 
 const PLAIN = ['a  b', "Ada's", '$HOME `echo x` "*" \\n!', '~', '#1', '{a,b}']
 const UNPRINTABLE = ['größe 👩‍💻', 'a\tb\nc', '\x1b[0m', '\t7 100%s \\n it\'s "$HOME" `x` ) !']
@@ -15,11 +15,11 @@ it.each([...PLAIN, ...UNPRINTABLE])('the command for the schedule %j is one prin
   const command = rerunCommand(name, 1)
   expect(command).not.toMatch(/\p{C}/u)
   for (const shell of ['sh', 'bash'])
-    expect(pasted(command, shell)).toEqual(['run-now', name, '--scheduled-for', '1970-01-01T00:00:00.001Z'])
+    expect(parseWithShell(command, shell)).toEqual(['run-now', name, '--scheduled-for', '1970-01-01T00:00:00.001Z'])
 })
 
 it.each(['a\tb\n\n', '\n', '-\t'])('the command keeps the first and the last character of the name %j', (name) => {
-  expect(pasted(rerunCommand(name, 1))).toContain(name)
+  expect(parseWithShell(rerunCommand(name, 1))).toContain(name)
 })
 
 async function warningOfFailedRun(name: string, message = 'the mail server is down'): Promise<string> {
@@ -45,7 +45,7 @@ it.each(["bad password='abc", 'cannot reach redis://app:x'])(
   async (message) => {
     const name = message.includes("'") ? 'a b' : 'a@b'
     const [, command = ''] = /`(holdfast run-now .*)`/.exec(await warningOfFailedRun(name, message)) ?? []
-    expect(pasted(command)).toEqual(['run-now', name, '--scheduled-for', expect.any(String)])
+    expect(parseWithShell(command)).toEqual(['run-now', name, '--scheduled-for', expect.any(String)])
   },
 )
 
@@ -55,11 +55,11 @@ it('holdfast schedule prints exact commands for a skipped run, or none', async (
     const worker = at.start('schedule', name, '* * * * * *', '--', 'sleep', '1.2')
     await waitUntil('a skipped run', () => worker.stderr().includes('to backfill this run: '))
     worker.kill('SIGTERM')
-    return (await worker.ended).stderr
+    return (await worker.exited).stderr
   }
   const name = `$HOME's \`echo x\` ${'long '.repeat(20)}`
   const [exact, masked] = await Promise.all([logOf(name), logOf('expire-password=90d')])
-  expect(pasted(/; see (.*)/.exec(exact)?.[1] ?? '')).toEqual(['show', name])
+  expect(parseWithShell(/; see (.*)/.exec(exact)?.[1] ?? '')).toEqual(['show', name])
   expect(masked).toContain(
     '; see holdfast check\nholdfast: to backfill this run: the command that holdfast check prints\n',
   )

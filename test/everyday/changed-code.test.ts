@@ -1,14 +1,14 @@
 // Old and new processes run together with other options, and the deploy is then rolled back.
-import { everyday } from './stage.js'
+import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-everyday('changed-code', 'two releases with other options work side by side', USUAL_STORES, async (stage) => {
+defineEventTests('changed-code', 'two releases with other options work side by side', USUAL_STORES, async (stage) => {
   const old = await stage.start()
-  await stage.goesOn()
+  await stage.expectProgress()
   const changed = await stage.start({ release: 2 })
-  await stage.worksIn(changed)
+  await stage.expectProgressIn(changed)
   await old.stop()
-  await stage.goesOn()
-  await stage.worksIn(await stage.start())
+  await stage.expectProgress()
+  await stage.expectProgressIn(await stage.start())
   await changed.stop()
 })

@@ -1,16 +1,16 @@
 // One process starts and dies again and again. The other one is healthy.
-import { everyday } from './stage.js'
+import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-everyday('crash-loop', 'a healthy process works beside one in a crash loop', USUAL_STORES, async (stage) => {
+defineEventTests('crash-loop', 'a healthy process works beside one in a crash loop', USUAL_STORES, async (stage) => {
   // The first crash strikes the holder of everything.
   let crashing = await stage.start()
-  await stage.goesOn()
+  await stage.expectProgress()
   await stage.start()
   for (let crashes = 0; crashes < 2; crashes++) {
     await crashing.kill()
     crashing = await stage.start()
-    await stage.worksIn(crashing)
+    await stage.expectProgressIn(crashing)
   }
   await crashing.kill()
 })

@@ -3,21 +3,21 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'vitest'
-import { elect, type MongodbServer, primaryOf } from '../servers/mongodb.js'
+import { electPrimary, type MongodbServer, waitForPrimary } from '../servers/mongodb.js'
 import type { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
-import { hasInfo, RedisServer, redisCli } from '../servers/redis.js'
+import { hasReplicationInfo, RedisServer, redisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
+import { type Deployment, defineEventTests, REPLICA_SET_SETTINGS } from './deployment.js'
 import { copyMysql } from './dumps.js'
 import { type Server, startMysql } from './servers.js'
-import { everyday, ON_REPLICA_SET, type Stage } from './stage.js'
-import { storesOf } from './stores.js'
+import { selectStores } from './stores.js'
 
 /** Postgres restarts to become a standby. The processes connect to it again before the address moves. */
-async function switchPostgres(stage: Stage): Promise<Server> {
+async function switchPostgres(stage: Deployment): Promise<Server> {
   const old = stage.servers.postgres
   const next = await PostgresServer.start({ standbyOf: { primary: old, name: 'standby' } })
-  await stage.adopt(next, next.url)
+  await stage.adoptServer(next, next.url)
   const untilRow = (text: string) => waitUntil(text, async () => (await old.sql(text)).length > 0)
   await untilRow("select from pg_stat_replication where state = 'streaming'")
   await old.sql(`alter system set primary_conninfo = 'host=127.0.0.1 port=${next.port} user=postgres'`)
@@ -28,17 +28,17 @@ async function switchPostgres(stage: Stage): Promise<Server> {
   return next
 }
 
-async function switchRedis(stage: Stage): Promise<Server> {
-  const replica = await RedisServer.replicaOf(stage.server)
-  await stage.adopt(replica)
+async function switchRedis(stage: Deployment): Promise<Server> {
+  const replica = await RedisServer.startReplicaOf(stage.server)
+  await stage.adoptServer(replica)
   expect(await redisCli(stage.server.port, 'failover')).toBe('OK')
-  await waitUntil('the promotion', () => hasInfo(replica, 'role:master'))
+  await waitUntil('the promotion', () => hasReplicationInfo(replica, 'role:master'))
   return replica
 }
 
-async function switchMysql(stage: Stage): Promise<Server> {
+async function switchMysql(stage: Deployment): Promise<Server> {
   const [old, next] = [stage.server as MysqlServer, await startMysql()]
-  await stage.adopt(next)
+  await stage.adoptServer(next)
   const pool = old.pool()
   await pool.query('set global read_only = on').finally(() => pool.end())
   expect(await copyMysql(old, next, '--routines')).toBe('')
@@ -46,11 +46,11 @@ async function switchMysql(stage: Stage): Promise<Server> {
 }
 
 /** The driver learns the members' own addresses at its first connection. */
-async function switchMongodb({ servers }: Stage): Promise<Server> {
+async function switchMongodb({ servers }: Deployment): Promise<Server> {
   const members = servers.members as MongodbServer[]
-  const old = await primaryOf(members)
-  await elect(members.filter((member) => member !== old))
-  return await primaryOf(members)
+  const old = await waitForPrimary(members)
+  await electPrimary(members.filter((member) => member !== old))
+  return await waitForPrimary(members)
 }
 
 const SCENES = {
@@ -58,17 +58,17 @@ const SCENES = {
   redis: { switchOver: switchRedis, settings: {} },
   // Root could write to a read-only server.
   mysql: { switchOver: switchMysql, settings: { user: 'app' } },
-  mongodb: { switchOver: switchMongodb, settings: ON_REPLICA_SET },
+  mongodb: { switchOver: switchMongodb, settings: REPLICA_SET_SETTINGS },
 }
 
-everyday(
+defineEventTests(
   'failover-at-one-address',
   'work resumes on the new primary',
-  storesOf(['postgres', 'redis'], ['mysql', 'mongodb']),
+  selectStores(['postgres', 'redis'], ['mysql', 'mongodb']),
   async (stage) => {
-    const { switchOver, settings } = SCENES[stage.scene.store as keyof typeof SCENES]
+    const { switchOver, settings } = SCENES[stage.scenario.store as keyof typeof SCENES]
     const both = await stage.startTwo(settings)
     stage.address.moveTo(await switchOver(stage))
-    await stage.goesOnInAll(both)
+    await stage.expectProgressInAll(both)
   },
 )

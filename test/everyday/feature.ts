@@ -25,15 +25,15 @@ export type EventName =
   | 'ten-times'
 
 /** The events after which the open connections to the store's server are useless, while new ones work. */
-export const STALE_CONNECTIONS: readonly EventName[] = ['failover-at-one-address', 'silent-connection']
+export const STALE_CONNECTION_EVENTS: readonly EventName[] = ['failover-at-one-address', 'silent-connection']
 
 /** The events that kill a process in the middle of its work. */
-export const KILL_A_PROCESS: readonly EventName[] = ['crash-loop', 'hung-work']
+export const PROCESS_KILL_EVENTS: readonly EventName[] = ['crash-loop', 'hung-work']
 
 export type StoreKind = 'postgres' | 'redis' | 'quorum' | 'mysql' | 'mongodb' | 'etcd' | 'nats' | 'kubernetes'
 
 /** A line of the application's log. `done` means that a job has done a piece of work. */
-export interface Line {
+export interface LogLine {
   readonly process: string
   readonly tenant: string
   readonly feature: string
@@ -46,14 +46,14 @@ export interface Line {
 }
 
 /** The event strikes the server of `store`. With `postgres` that is also the application's database, with `redis` its cache. */
-export interface Scene {
+export interface Scenario {
   readonly event: EventName
   readonly store: StoreKind
 }
 
-export interface Evidence extends Scene {
+export interface Evidence extends Scenario {
   /** The lines of this feature and one tenant. */
-  readonly lines: readonly Line[]
+  readonly lines: readonly LogLine[]
   readonly tenant: string
   /** A pool on the application's database. */
   readonly pool: pg.Pool
@@ -69,16 +69,16 @@ export interface Evidence extends Scene {
 
 export interface Feature {
   /** Whether the feature runs in this scene. Default: in all. */
-  runsIn?(scene: Scene): boolean
+  runsIn?(scene: Scenario): boolean
   /** Creates the application's tables, before any process starts. */
   prepare?(pool: pg.Pool): Promise<unknown>
   /** "Goes on": after an event, each of these jobs has to log `done`. */
   readonly jobs: readonly string[]
   /** "Safe": throws if the log or the database shows a violation. */
-  assertSafe(evidence: Evidence): Promise<void> | void
+  expectSafe(evidence: Evidence): Promise<void> | void
   /** "Says so": the warning codes that have to be printed, and those that may be. Any other output fails the test. */
-  warnings(scene: Scene): { readonly must?: readonly string[]; readonly may?: readonly string[] }
+  warnings(scene: Scenario): { readonly must?: readonly string[]; readonly may?: readonly string[] }
 }
 
 /** The clock of the application's log. */
-export const now = (): number => Number(process.hrtime.bigint()) / 1e6
+export const nowMs = (): number => Number(process.hrtime.bigint()) / 1e6

@@ -2,19 +2,19 @@
 import type { MongodbServer } from '../servers/mongodb.js'
 import type { MysqlServer } from '../servers/mysql.js'
 import { redisCli } from '../servers/redis.js'
-import { everyday, type Stage } from './stage.js'
-import { storesOf } from './stores.js'
+import { type Deployment, defineEventTests } from './deployment.js'
+import { selectStores } from './stores.js'
 
 const TABLES = "select table_name as name from information_schema.tables where table_name like 'holdfast%'"
 
-async function remove(stage: Stage, verb: 'truncate table' | 'drop table'): Promise<unknown> {
-  if (stage.scene.store === 'redis') return redisCli(stage.server.port, 'flushall')
-  if (stage.scene.store === 'postgres') {
+async function remove(stage: Deployment, verb: 'truncate table' | 'drop table'): Promise<unknown> {
+  if (stage.scenario.store === 'redis') return redisCli(stage.server.port, 'flushall')
+  if (stage.scenario.store === 'postgres') {
     // One table at a time, as the tools do it.
     for (const { name } of (await stage.pool.query(TABLES)).rows) await stage.pool.query(`${verb} ${name} cascade`)
     return
   }
-  if (stage.scene.store === 'mongodb') {
+  if (stage.scenario.store === 'mongodb') {
     const client = (stage.server as MongodbServer).client()
     for (const one of await client.db('app').collections())
       await (verb === 'drop table' ? one.drop() : one.deleteMany())
@@ -25,15 +25,15 @@ async function remove(stage: Stage, verb: 'truncate table' | 'drop table'): Prom
   return pool.end()
 }
 
-everyday(
+defineEventTests(
   'migration',
   'lost tables are repaired and reported',
-  storesOf(['postgres', 'redis'], ['mysql', 'mongodb']),
+  selectStores(['postgres', 'redis'], ['mysql', 'mongodb']),
   async (stage) => {
     const [old] = await stage.startTwo()
-    await stage.whileUnsafe(() => remove(stage, 'truncate table'))
-    await stage.whileUnsafe(() => remove(stage, 'drop table'))
-    await stage.worksIn(await stage.start())
+    await stage.runUnsafeStep(() => remove(stage, 'truncate table'))
+    await stage.runUnsafeStep(() => remove(stage, 'drop table'))
+    await stage.expectProgressIn(await stage.start())
     await old.stop()
   },
 )

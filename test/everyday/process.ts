@@ -5,16 +5,16 @@ import { createInterface } from 'node:readline'
 import type { Readable } from 'node:stream'
 import { expect } from 'vitest'
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { waitUntil } from '../servers/waiting.js'
-import { type Line, now, type StoreKind } from './feature.js'
-import { type Server, type Servers, urlOf } from './servers.js'
+import { type LogLine, nowMs, type StoreKind } from './feature.js'
+import { type Server, type Servers, serverUrl } from './servers.js'
 
 /** Long enough for a busy machine. A test that passes never waits this long. */
-export const WITHIN_MS = 120_000
+export const WAIT_TIMEOUT_MS = 120_000
 
 /** How one process differs from the others. Each feature decides what `release`, `hangs` and `scale` mean for it. */
-export interface Settings {
+export interface ProcessSettings {
   readonly ttlMs: number
   readonly tenant: string
   /** Release 2 has other options than release 1. */
@@ -42,18 +42,18 @@ export interface Settings {
   readonly user?: string
 }
 
-export interface Launch extends Settings {
+export interface LaunchSettings extends ProcessSettings {
   readonly name: string
   readonly store: StoreKind
   readonly features: readonly string[]
 }
 
-export class Process {
-  readonly settings: Launch
-  readonly lines: Line[] = []
+export class AppProcess {
+  readonly settings: LaunchSettings
+  readonly lines: LogLine[] = []
   stderr = ''
   /** The first line of each warning in `stderr`, and when it arrived. */
-  readonly headings: { readonly text: string; readonly at: number }[] = []
+  readonly warningHeadings: { readonly text: string; readonly at: number }[] = []
   /** Whether the machine has kept this process from running for half a second. */
   hasStalled = false
   wasKilled = false
@@ -61,7 +61,7 @@ export class Process {
   #child!: ChildProcess
   #hasEnded = false
 
-  constructor(settings: Launch) {
+  constructor(settings: LaunchSettings) {
     this.settings = settings
   }
 
@@ -73,7 +73,7 @@ export class Process {
     this.settings.disturb?.(this.proxyTo(members[0] as Server))
     const { name, tenant, store, user } = this.settings
     const url = (kind: StoreKind, server: Server) =>
-      urlOf(kind, this.proxyTo(server).port, kind === store ? user : undefined)
+      serverUrl(kind, this.proxyTo(server).port, kind === store ? user : undefined)
     const urls = {
       postgresUrl: url('postgres', postgres),
       redisUrl: url('redis', redis),
@@ -81,12 +81,12 @@ export class Process {
       storeUrls: members.map((member) => url(store, member)),
     }
     const argument = JSON.stringify({ ...this.settings, ...urls })
-    const options = { execArgv: [], silent: true, env: { ...process.env, ...fastStart() } }
+    const options = { execArgv: [], silent: true, env: { ...process.env, ...fastStartEnv() } }
     const child = fork(new URL('application/main.mjs', import.meta.url), [argument], options)
     this.#child = child
     child.stderr?.on('data', (text) => (this.stderr += text))
     createInterface(child.stderr as Readable).on('line', (text) => {
-      if (text.startsWith('(node:')) this.headings.push({ text, at: now() })
+      if (text.startsWith('(node:')) this.warningHeadings.push({ text, at: nowMs() })
     })
     createInterface(child.stdout as Readable).on('line', (text) => {
       const line = { ...JSON.parse(text), process: name, tenant }
@@ -98,12 +98,12 @@ export class Process {
     expect(started, this.stderr).toEqual(['started', undefined])
   }
 
-  get hasEnded(): boolean {
+  get hasExited(): boolean {
     return this.#hasEnded
   }
 
   /** The bytes that this process has exchanged with all servers. */
-  get bytes(): number {
+  get bytesExchanged(): number {
     return [...this.#proxies.values()].reduce((sum, { counts }) => sum + counts.bytesToServer + counts.bytesToClient, 0)
   }
 
@@ -119,21 +119,21 @@ export class Process {
   }
 
   /** Takes all connections of the application's pool. Returns the function that releases them. */
-  async useUpPool(): Promise<() => void> {
+  async exhaustPool(): Promise<() => void> {
     this.#child.send('use up the pool')
     await once(this.#child, 'message')
     return () => this.#child.send('release the pool')
   }
 
   /** Waits for an orderly exit. A process that has closed everything exits by itself. */
-  async exited(): Promise<void> {
-    await waitUntil(`the exit of ${this.settings.name}`, () => this.#hasEnded, WITHIN_MS)
+  async expectCleanExit(): Promise<void> {
+    await waitUntil(`the exit of ${this.settings.name}`, () => this.#hasEnded, WAIT_TIMEOUT_MS)
     expect(this.#child.exitCode, this.stderr).toBe(0)
   }
 
   stop(): Promise<void> {
     this.#child.kill('SIGTERM')
-    return this.exited()
+    return this.expectCleanExit()
   }
 
   async kill(): Promise<void> {

@@ -1,12 +1,12 @@
 // The processes are replaced one by one with SIGTERM, in the middle of their work, several times in a row.
-import { everyday } from './stage.js'
+import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-everyday('rolling-deploy', 'the application works through two rolling deploys', USUAL_STORES, async (stage) => {
+defineEventTests('rolling-deploy', 'the application works through two rolling deploys', USUAL_STORES, async (stage) => {
   const running = await stage.startTwo()
   for (let replaced = 0; replaced < 4; replaced++) {
     running.push(await stage.start({ usesShutdownOnSignals: true }))
     await running.shift()?.stop()
-    await stage.goesOn()
+    await stage.expectProgress()
   }
 })

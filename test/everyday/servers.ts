@@ -1,16 +1,16 @@
 // The servers of one staged event: the application's Postgres and Redis, and the servers of its lease store.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { Address } from '../servers/address.js'
+import { ServerProxy } from '../servers/address.js'
 import { EtcdCluster, EtcdServer } from '../servers/etcd.js'
-import { removeFolder, serverFolder } from '../servers/folders.js'
+import { createServerFolder, removeFolder } from '../servers/folders.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
 import { MongodbServer } from '../servers/mongodb.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { KILL_A_PROCESS, type Scene, STALE_CONNECTIONS, type StoreKind } from './feature.js'
+import { PROCESS_KILL_EVENTS, type Scenario, STALE_CONNECTION_EVENTS, type StoreKind } from './feature.js'
 
 export interface Server {
   readonly port: number
@@ -25,7 +25,7 @@ export interface Servers {
   /** The servers of the lease store. For Postgres and Redis, that is the application's own server. */
   readonly members: readonly Server[]
   /** In some events, the processes reach the first member through this address. */
-  readonly address: Address | undefined
+  readonly address: ServerProxy | undefined
 }
 
 const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
@@ -41,31 +41,33 @@ const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
 }
 
 /** `user` can be `name:password`. */
-export const urlOf = (kind: StoreKind, port: number, user?: string): string => URLS[kind](port, user)
+export const serverUrl = (kind: StoreKind, port: number, user?: string): string => URLS[kind](port, user)
 
-export async function startServers(scene: Scene): Promise<Servers> {
+export async function startServers(scene: Scenario): Promise<Servers> {
   const [postgres, redis, others] = await Promise.all([
     PostgresServer.start(),
     RedisServer.start(),
     startOtherStore(scene),
   ])
   const members = others ?? [scene.store === 'postgres' ? postgres : redis]
-  const address = STALE_CONNECTIONS.includes(scene.event) ? await Address.of(members[0] as Server) : undefined
+  const address = STALE_CONNECTION_EVENTS.includes(scene.event)
+    ? await ServerProxy.start(members[0] as Server)
+    : undefined
   return { postgres, redis, members, address }
 }
 
-async function startOtherStore({ store, event }: Scene): Promise<readonly Server[] | undefined> {
+async function startOtherStore({ store, event }: Scenario): Promise<readonly Server[] | undefined> {
   const hasSeveral = event === 'silent-member'
   if (store === 'quorum') return Promise.all([RedisServer.start(), RedisServer.start(), RedisServer.start()])
   if (store === 'etcd') return hasSeveral ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
-  if (store === 'nats') return hasSeveral ? NatsServer.cluster() : [await NatsServer.start()]
+  if (store === 'nats') return hasSeveral ? NatsServer.startCluster() : [await NatsServer.start()]
   if (store === 'kubernetes') return [await startKubernetes()]
   if (store === 'mongodb') {
     // The tests start each election themselves, so that a stalled machine starts none.
     const members = hasSeveral || event.includes('failover') ? [{}, {}, {}] : [{}]
     // By default, a killed process's transaction blocks its fence for longer than the next holder's `maxHoldMs`.
-    const args = KILL_A_PROCESS.includes(event) ? ['--setParameter', 'transactionLifetimeLimitSeconds=20'] : []
-    return MongodbServer.replicaSet(members, { args, electionTimeoutMs: 120_000 })
+    const args = PROCESS_KILL_EVENTS.includes(event) ? ['--setParameter', 'transactionLifetimeLimitSeconds=20'] : []
+    return MongodbServer.startReplicaSet(members, { args, electionTimeoutMs: 120_000 })
   }
   return store === 'mysql' ? [await startMysql()] : undefined
 }
@@ -81,7 +83,7 @@ export async function startMysql(): Promise<MysqlServer> {
 async function startKubernetes(): Promise<Server> {
   const server = await KubernetesServer.start()
   const { name, token } = await server.namespace()
-  const mount = serverFolder('mount')
+  const mount = createServerFolder('mount')
   for (const [file, text] of Object.entries({ token, namespace: name, 'ca.crt': server.ca })) {
     writeFileSync(join(mount, file), text)
   }

@@ -1,16 +1,16 @@
 // The application has ten times the keys. Its traffic to the servers grows no faster than its work.
 import { expect } from 'vitest'
-import { now } from './feature.js'
-import { everyday, type Stage } from './stage.js'
+import { type Deployment, defineEventTests } from './deployment.js'
+import { nowMs } from './feature.js'
 import { USUAL_STORES } from './stores.js'
 
-async function bytesPerWork(stage: Stage, scale: number): Promise<number> {
+async function bytesPerWork(stage: Deployment, scale: number): Promise<number> {
   // On etcd a lock costs several times the traffic if its caller has to wait. With short holds, mostly the callers of
   // the busier run would wait. With long holds, those of both runs do.
-  const both = await stage.startTwo({ scale, orderMs: stage.scene.store === 'etcd' ? 200 : 20 })
-  const bytes = () => both[0].bytes + both[1].bytes
-  const [since, before] = [now(), bytes()]
-  await stage.goesOn(undefined, since + 2_000)
+  const both = await stage.startTwo({ scale, orderMs: stage.scenario.store === 'etcd' ? 200 : 20 })
+  const bytes = () => both[0].bytesExchanged + both[1].bytesExchanged
+  const [since, before] = [nowMs(), bytes()]
+  await stage.expectProgress(undefined, since + 2_000)
   // The steps of `import` cause no traffic, and do not grow with the keys.
   const work = stage.lines.filter(({ type, job, at }) => type === 'done' && job !== 'import' && at > since)
   const cost = (bytes() - before) / work.length
@@ -18,7 +18,12 @@ async function bytesPerWork(stage: Stage, scale: number): Promise<number> {
   return cost
 }
 
-everyday('ten-times', 'a piece of work costs about the same with ten times the keys', USUAL_STORES, async (stage) => {
-  const small = await bytesPerWork(stage, 1)
-  expect(await bytesPerWork(stage, 10)).toBeLessThan(2 * small)
-})
+defineEventTests(
+  'ten-times',
+  'a piece of work costs about the same with ten times the keys',
+  USUAL_STORES,
+  async (stage) => {
+    const small = await bytesPerWork(stage, 1)
+    expect(await bytesPerWork(stage, 10)).toBeLessThan(2 * small)
+  },
+)

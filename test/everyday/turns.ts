@@ -1,11 +1,11 @@
 // Checks that holders, leaders and owners of partitions take turns, and lists the warnings that any task may print.
 import { expect } from 'vitest'
-import type { Evidence, Line, Scene } from './feature.js'
+import type { Evidence, LogLine, Scenario } from './feature.js'
 
 /** The steps under one key do not overlap, and a new lease has a higher token. `shortJobs` take a lease for each step. */
-export function assertTurns({ lines, storeWasUnsafe }: Evidence, shortJobs: readonly string[] = []): void {
+export function expectMutualExclusion({ lines, storeWasUnsafe }: Evidence, shortJobs: readonly string[] = []): void {
   const steps = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at)).sort((a, b) => a.from - b.from)
-  const latest = new Map<string, Line>()
+  const latest = new Map<string, LogLine>()
   for (const step of steps) {
     const before = latest.get(step.key)
     latest.set(step.key, step)
@@ -18,7 +18,7 @@ export function assertTurns({ lines, storeWasUnsafe }: Evidence, shortJobs: read
   }
 }
 
-export const STRIKE_THE_STORE = [
+export const STORE_FAULT_EVENTS = [
   'server-restart',
   'planned-failover',
   'failover-at-one-address',
@@ -32,5 +32,5 @@ export const STRIKE_THE_STORE = [
 ]
 
 /** The warnings that a task may print while its store is in trouble. */
-export const storeWarnings = ({ event }: Scene): string[] =>
-  STRIKE_THE_STORE.includes(event) ? ['HOLDFAST_LEASE_LOST', 'HOLDFAST_STORE_FAILING', 'HOLDFAST_WORK_FAILED'] : []
+export const storeFaultWarnings = ({ event }: Scenario): string[] =>
+  STORE_FAULT_EVENTS.includes(event) ? ['HOLDFAST_LEASE_LOST', 'HOLDFAST_STORE_FAILING', 'HOLDFAST_WORK_FAILED'] : []

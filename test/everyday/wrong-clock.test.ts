@@ -1,14 +1,14 @@
 // Machines whose clocks are 100 ms, 30 minutes and 2 hours off take the work over, one after the other.
-import { everyday } from './stage.js'
+import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-everyday('wrong-clock', 'processes with wrong clocks work beside each other', USUAL_STORES, async (stage) => {
+defineEventTests('wrong-clock', 'processes with wrong clocks work beside each other', USUAL_STORES, async (stage) => {
   let previous = await stage.start()
   for (const clockOffsetMs of [7_200_000, -1_800_000, 100]) {
     const next = await stage.start({ clockOffsetMs })
-    await stage.worksIn(next)
+    await stage.expectProgressIn(next)
     await previous.stop()
-    await stage.goesOn()
+    await stage.expectProgress()
     previous = next
   }
 })

@@ -1,6 +1,6 @@
 // The checkers report violations, and accept correct histories.
 import { describe, expect, it } from 'vitest'
-import { overlappingHolders, overwritten, tokensThatFell } from './checkers.js'
+import { findOverlappingHolders, findStaleWrites, findTokenRegressions } from './checkers.js'
 
 const period = (holder: string, token: number, fromUs: number, untilUs: number) => ({
   period: 'k',
@@ -20,31 +20,33 @@ const write = (register: string, token: number) => ({ register, token, holder: '
 
 describe('overlappingHolders', () => {
   it('accepts periods that follow each other', () => {
-    expect(overlappingHolders([period('b', 2, 20, 30), period('a', 1, 0, 20), period('a', 3, 31, 40)])).toEqual([])
+    expect(findOverlappingHolders([period('b', 2, 20, 30), period('a', 1, 0, 20), period('a', 3, 31, 40)])).toEqual([])
   })
   it('finds an overlap, also with an earlier period than the last', () => {
-    expect(overlappingHolders([period('a', 1, 0, 2_000), period('b', 2, 1_000, 3_000)])).toEqual([
+    expect(findOverlappingHolders([period('a', 1, 0, 2_000), period('b', 2, 1_000, 3_000)])).toEqual([
       'a (1) and b (2) for 1.000 ms',
     ])
-    expect(overlappingHolders([period('a', 1, 0, 90), period('b', 2, 90, 91), period('c', 3, 50, 60)])).toHaveLength(1)
+    expect(
+      findOverlappingHolders([period('a', 1, 0, 90), period('b', 2, 90, 91), period('c', 3, 50, 60)]),
+    ).toHaveLength(1)
   })
 })
 
 describe('tokensThatFell', () => {
   it('accepts rising tokens, and concurrent grants in any order', () => {
-    expect(tokensThatFell([grant(1, 0, 10), grant(2, 10, 20), grant(3, 5, 30)])).toEqual([])
-    expect(tokensThatFell([grant(2, 0, 10), grant(1, 0, 12)])).toEqual([])
+    expect(findTokenRegressions([grant(1, 0, 10), grant(2, 10, 20), grant(3, 5, 30)])).toEqual([])
+    expect(findTokenRegressions([grant(2, 0, 10), grant(1, 0, 12)])).toEqual([])
   })
   it('finds a token that falls, and one that is granted twice', () => {
-    expect(tokensThatFell([grant(5, 0, 10), grant(4, 20, 30)])).toEqual(['5 was granted before 4 was asked for'])
-    expect(tokensThatFell([grant(5, 0, 10), grant(5, 0, 10)])).toEqual(['5 was granted twice'])
+    expect(findTokenRegressions([grant(5, 0, 10), grant(4, 20, 30)])).toEqual(['5 was granted before 4 was asked for'])
+    expect(findTokenRegressions([grant(5, 0, 10), grant(5, 0, 10)])).toEqual(['5 was granted twice'])
   })
 })
 
 describe('overwritten', () => {
   it('tells the registers apart, and an older write from an equal one', () => {
     const writes = [write('plain', 1), write('fenced', 1), write('plain', 2), write('plain', 1), write('fenced', 1)]
-    expect(overwritten(writes, 'fenced')).toEqual([])
-    expect(overwritten(writes, 'plain')).toEqual(['a (1) after a (2)'])
+    expect(findStaleWrites(writes, 'fenced')).toEqual([])
+    expect(findStaleWrites(writes, 'plain')).toEqual(['a (1) after a (2)'])
   })
 })

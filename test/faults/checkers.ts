@@ -1,8 +1,8 @@
 // Checks the histories that the test processes report. The functions are pure, so they can be tested themselves.
-import type { Said } from './harness.js'
+import type { OutputLine } from './harness.js'
 
 /** A period, on the machine's monotonic clock, at whose start and end a process considered itself the holder. */
-export interface Period {
+export interface HoldingPeriod {
   readonly token: number
   readonly holder: string
   readonly fromUs: number
@@ -10,7 +10,7 @@ export interface Period {
 }
 
 /** A grant, with the times of its request and its reply. */
-export interface Grant {
+export interface TimedGrant {
   readonly granted: string
   readonly token: number
   readonly holder: string
@@ -19,22 +19,22 @@ export interface Grant {
 }
 
 /** A write to a register, in the order in which the database committed them. */
-export interface Written {
+export interface RegisterWrite {
   readonly register: string
   readonly token: number
   readonly holder: string
 }
 
-export const periodsOf = (said: readonly Said[]): Period[] =>
-  said.filter((line) => 'period' in line) as unknown as Period[]
-export const grantsOf = (said: readonly Said[]): Grant[] =>
-  said.filter((line) => 'granted' in line) as unknown as Grant[]
+export const extractPeriods = (said: readonly OutputLine[]): HoldingPeriod[] =>
+  said.filter((line) => 'period' in line) as unknown as HoldingPeriod[]
+export const extractGrants = (said: readonly OutputLine[]): TimedGrant[] =>
+  said.filter((line) => 'granted' in line) as unknown as TimedGrant[]
 
 /** Lists the pairs of processes that considered themselves the holder at the same time (G5). */
-export function overlappingHolders(periods: readonly Period[]): string[] {
+export function findOverlappingHolders(periods: readonly HoldingPeriod[]): string[] {
   const sorted = [...periods].sort((a, b) => a.fromUs - b.fromUs)
   const wrong: string[] = []
-  let longest: Period | undefined
+  let longest: HoldingPeriod | undefined
   for (const period of sorted) {
     if (longest !== undefined && period.fromUs < longest.untilUs && period.token !== longest.token) {
       const overlapMs = (Math.min(longest.untilUs, period.untilUs) - period.fromUs) / 1000
@@ -48,11 +48,11 @@ export function overlappingHolders(periods: readonly Period[]): string[] {
 }
 
 /** Lists grants whose tokens do not rise over time (G2). Concurrent grants may have either order. */
-export function tokensThatFell(grants: readonly Grant[]): string[] {
+export function findTokenRegressions(grants: readonly TimedGrant[]): string[] {
   const byToken = [...grants].sort((a, b) => a.token - b.token)
   const wrong: string[] = []
   // The reply with a token must come after the requests of all lower tokens.
-  let latest: Grant | undefined
+  let latest: TimedGrant | undefined
   for (const grant of byToken) {
     if (latest !== undefined && grant.token === latest.token) wrong.push(`${grant.token} was granted twice`)
     if (latest !== undefined && grant.answeredUs < latest.askedUs)
@@ -63,9 +63,9 @@ export function tokensThatFell(grants: readonly Grant[]): string[] {
 }
 
 /** Lists writes that replaced one with a higher token. A fenced register must have none (G7). */
-export function overwritten(writes: readonly Written[], register: string): string[] {
+export function findStaleWrites(writes: readonly RegisterWrite[], register: string): string[] {
   const wrong: string[] = []
-  let biggest: Written | undefined
+  let biggest: RegisterWrite | undefined
   for (const write of writes) {
     if (write.register !== register) continue
     if (biggest !== undefined && write.token < biggest.token)

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
 import { programPath } from '../servers/programs.js'
-import { atEnd, folder, start, waitUntil } from './harness.js'
+import { addCleanup, createTempFolder, startProgram, waitUntil } from './harness.js'
 
 const TTL_MS = 1_500
 
@@ -35,7 +35,7 @@ const mounted: Disk = {
     const place = join(home, 'disk')
     mkdirSync(place)
     execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=512k', 'tmpfs', place])
-    atEnd(() => execFileSync('umount', ['-l', place]))
+    addCleanup(() => execFileSync('umount', ['-l', place]))
     return place
   },
   fill(place) {
@@ -61,29 +61,31 @@ function mayMount(): boolean {
 describe('a full disk', () => {
   for (const disk of mayMount() ? [limit, mounted] : [limit]) {
     it(`${disk.name}: StoreError says it, held leases end in time, the same store works afterwards`, async () => {
-      const home = folder()
+      const home = createTempFolder()
       const place = disk.make(home)
-      const holder = await start('holder', [join(place, 'leases.db'), join(home, 'app.db'), 'holder'])
-      const kept = await holder.ask('acquire', { key: 'kept', ttlMs: TTL_MS, waitMs: 20_000 })
+      const holder = await startProgram('holder', [join(place, 'leases.db'), join(home, 'app.db'), 'holder'])
+      const kept = await holder.request('acquire', { key: 'kept', ttlMs: TTL_MS, waitMs: 20_000 })
       expect(kept.is).toBe('granted')
 
       disk.fill(place, holder.pid)
       // Space in the write-ahead log can be reused, so some writes may succeed before one fails.
-      const refused = await waitForRefusal(() => holder.ask('acquire', { key: `k${Math.random()}`, ttlMs: 600_000 }))
+      const refused = await waitForRefusal(() =>
+        holder.request('acquire', { key: `k${Math.random()}`, ttlMs: 600_000 }),
+      )
       expect(refused).toMatchObject({ is: 'failed', code: 'STORE_ERROR' })
       expect(refused.message).toMatch(disk.says)
       await waitUntil('the lease that cannot be renewed is lost', () =>
-        holder.said.some(({ lost, token }) => lost === 'deadline' && token === kept.token),
+        holder.output.some(({ lost, token }) => lost === 'deadline' && token === kept.token),
       )
-      expect(await holder.ask('check', { key: 'kept' })).toMatchObject({ held: false })
+      expect(await holder.request('check', { key: 'kept' })).toMatchObject({ held: false })
       expect(holder.exit).toBe(undefined)
 
       disk.free(place, holder.pid)
-      const again = await holder.ask('acquire', { key: 'kept', ttlMs: 600_000, waitMs: 20_000 })
+      const again = await holder.request('acquire', { key: 'kept', ttlMs: 600_000, waitMs: 20_000 })
       expect(again.is).toBe('granted')
       expect(again.token).toBeGreaterThan(Number(kept.token))
       expect(holder.stderr).toBe('')
-      holder.tell('exit')
+      holder.send('exit')
       expect(await holder.exited).toEqual({ code: 0, signal: null })
       const db = new Database(join(place, 'leases.db'))
       expect(db.prepare('PRAGMA integrity_check').all()).toEqual([{ integrity_check: 'ok' }])

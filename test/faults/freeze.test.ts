@@ -5,22 +5,29 @@ import { join } from 'node:path'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
 import { SOAK } from '../runner/soak.js'
-import { grantsOf, overlappingHolders, overwritten, periodsOf, tokensThatFell, type Written } from './checkers.js'
-import { folder, type Program, start, waitUntil } from './harness.js'
+import {
+  extractGrants,
+  extractPeriods,
+  findOverlappingHolders,
+  findStaleWrites,
+  findTokenRegressions,
+  type RegisterWrite,
+} from './checkers.js'
+import { createTempFolder, type Program, startProgram, waitUntil } from './harness.js'
 
 const KEY = 'the-one'
 const TTL_MS = 500
 const FOR_MS = SOAK ? 60_000 : 4_000
 
 function place() {
-  const home = folder()
+  const home = createTempFolder()
   const files = [join(home, 'leases.db'), join(home, 'app.db')]
   return {
-    holder: (name: string, ...options: string[]) => start('holder', [...files, name, ...options]),
-    writes(): Written[] {
+    holder: (name: string, ...options: string[]) => startProgram('holder', [...files, name, ...options]),
+    writes(): RegisterWrite[] {
       const db = new Database(join(home, 'app.db'))
       try {
-        return db.prepare('SELECT register, token, holder FROM written ORDER BY seq').all() as Written[]
+        return db.prepare('SELECT register, token, holder FROM written ORDER BY seq').all() as RegisterWrite[]
       } finally {
         db.close()
       }
@@ -28,22 +35,22 @@ function place() {
   }
 }
 
-const grants = (programs: readonly Program[]) => grantsOf(programs.flatMap(({ said }) => said))
-const periods = (programs: readonly Program[]) => periodsOf(programs.flatMap(({ said }) => said))
+const grants = (programs: readonly Program[]) => extractGrants(programs.flatMap(({ output: said }) => said))
+const periods = (programs: readonly Program[]) => extractPeriods(programs.flatMap(({ output: said }) => said))
 
 /** A holder checks its lease and is frozen. Another process takes the key and writes. Then the first one writes. */
 async function frozenBetweenCheckAndWrite(first: Program, second: Program): Promise<void> {
   // With frequent renewals, a stall of two seconds does not end the lease before the check.
-  await first.ask('acquire', { key: KEY, ttlMs: 2_500, renewEveryMs: 100 })
-  const checked = await first.ask('check', { key: KEY, freeze: true })
+  await first.request('acquire', { key: KEY, ttlMs: 2_500, renewEveryMs: 100 })
+  const checked = await first.request('check', { key: KEY, freeze: true })
   expect(checked.held).toBe(true)
-  await first.frozen()
-  const taken = await second.ask('acquire', { key: KEY, ttlMs: 60_000, waitMs: 20_000 })
+  await first.waitUntilFrozen()
+  const taken = await second.request('acquire', { key: KEY, ttlMs: 60_000, waitMs: 20_000 })
   expect(taken.is).toBe('granted')
-  expect(await second.ask('write', { key: KEY })).toMatchObject({ fenced: 'admitted' })
-  const answer = first.tell('write', { key: KEY })
+  expect(await second.request('write', { key: KEY })).toMatchObject({ fenced: 'admitted' })
+  const answer = first.send('write', { key: KEY })
   first.thaw()
-  const wrote = await first.hears('its late write', (line) => line.re === answer)
+  const wrote = await first.waitForLine('its late write', (line) => line.re === answer)
   expect(wrote.fenced).toBe('stale')
 }
 
@@ -52,9 +59,9 @@ describe('a holder that is frozen', () => {
     const { holder, writes } = place()
     const [first, second] = [await holder('first'), await holder('second')]
     await frozenBetweenCheckAndWrite(first, second)
-    expect(await first.ask('check', { key: KEY })).toMatchObject({ held: false, remainingMs: 0 })
-    expect(overwritten(writes(), 'fenced')).toEqual([])
-    expect(overwritten(writes(), 'plain')).toHaveLength(1)
+    expect(await first.request('check', { key: KEY })).toMatchObject({ held: false, remainingMs: 0 })
+    expect(findStaleWrites(writes(), 'fenced')).toEqual([])
+    expect(findStaleWrites(writes(), 'plain')).toHaveLength(1)
   })
 
   it('and ignores its deadline overlaps with the next holder, which the checker reports (control)', async () => {
@@ -65,11 +72,11 @@ describe('a holder that is frozen', () => {
     ] as const) {
       const [first, second] = [await holder('first', naive), await holder('second')]
       await frozenBetweenCheckAndWrite(first, second)
-      await first.ask('check', { key: KEY })
-      await second.ask('check', { key: KEY })
-      await first.ask('release', { key: KEY })
-      await second.ask('release', { key: KEY })
-      expect(overlappingHolders(periods([first, second]))).toHaveLength(seen)
+      await first.request('check', { key: KEY })
+      await second.request('check', { key: KEY })
+      await first.request('release', { key: KEY })
+      await second.request('release', { key: KEY })
+      expect(findOverlappingHolders(periods([first, second]))).toHaveLength(seen)
       await Promise.all([first.kill(), second.kill()])
     }
   })
@@ -82,9 +89,9 @@ describe('a holder that is frozen', () => {
       const programs: Program[] = []
       for (const name of ['frozen', 'second', 'third', 'fourth']) programs.push(await holder(name))
       const [victim, ...others] = programs as [Program, ...Program[]]
-      for (const program of others) await program.ask('work', { key: KEY, ttlMs: TTL_MS })
+      for (const program of others) await program.request('work', { key: KEY, ttlMs: TTL_MS })
       await waitUntil('each has had a turn', () => others.every((program) => grants([program]).length > 0))
-      await victim.ask('work', { key: KEY, ttlMs: TTL_MS, freezeEvery: 3 })
+      await victim.request('work', { key: KEY, ttlMs: TTL_MS, freezeEvery: 3 })
 
       const untilMs = performance.now() + FOR_MS
       let freezes = 0
@@ -105,13 +112,13 @@ describe('a holder that is frozen', () => {
           return false
         })
       }
-      for (const program of programs) program.tell('rest')
+      for (const program of programs) program.send('rest')
       const rested = await Promise.all(
         programs.map(async (program) => {
           program.thaw()
           return waitUntil('all have stopped', () => {
             program.thaw()
-            return program.said.find((line) => line.rested === true)
+            return program.output.find((line) => line.rested === true)
           })
         }),
       )
@@ -119,15 +126,15 @@ describe('a holder that is frozen', () => {
       const all = grants(programs)
       console.log(
         `${freezes} freezes; grants ${programs.map((program) => grants([program]).length).join(', ')}; ` +
-          `plain overwritten ${overwritten(writes(), 'plain').length} times; ` +
+          `plain overwritten ${findStaleWrites(writes(), 'plain').length} times; ` +
           `refused by the fence ${rested.map(({ stale }) => stale).join(', ')}; troubles ${JSON.stringify(rested.map(({ troubles }) => troubles))}`,
       )
       expect(freezes).toBeGreaterThan(0)
       for (const program of programs) expect(grants([program]).length).toBeGreaterThan(0)
-      expect(tokensThatFell(all)).toEqual([])
-      expect(overlappingHolders(periods(programs))).toEqual([])
-      expect(overwritten(writes(), 'fenced')).toEqual([])
-      if (SOAK) expect(overwritten(writes(), 'plain')).not.toEqual([])
+      expect(findTokenRegressions(all)).toEqual([])
+      expect(findOverlappingHolders(periods(programs))).toEqual([])
+      expect(findStaleWrites(writes(), 'fenced')).toEqual([])
+      if (SOAK) expect(findStaleWrites(writes(), 'plain')).not.toEqual([])
       for (const program of programs) expect(program.exit).toBe(undefined)
     },
     FOR_MS + 60_000,

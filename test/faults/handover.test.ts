@@ -1,30 +1,33 @@
 // One process takes over from another that shuts down gracefully, or is killed (G2, G12).
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { grantsOf } from './checkers.js'
-import { folder, start } from './harness.js'
+import { extractGrants } from './checkers.js'
+import { createTempFolder, startProgram } from './harness.js'
 
 const KEY = 'k'
 
 async function two() {
-  const home = folder()
+  const home = createTempFolder()
   const files = [join(home, 'leases.db'), join(home, 'app.db')]
-  return { first: await start('holder', [...files, 'first']), second: await start('holder', [...files, 'second']) }
+  return {
+    first: await startProgram('holder', [...files, 'first']),
+    second: await startProgram('holder', [...files, 'second']),
+  }
 }
 
 describe('a process that ends', () => {
   it('by SIGTERM drains: its work ends while it still holds, then the next one begins (G12)', async () => {
     const { first, second } = await two()
     // The ttl is far longer than the test, so only a release can free the key.
-    first.tell('hold', { key: KEY, ttlMs: 600_000, windDownMs: 500 })
-    const holding = await first.hears('it holds', ({ holding: key }) => key === KEY)
-    second.tell('hold', { key: KEY, ttlMs: 600_000, windDownMs: 0, waitMs: 60_000 })
+    first.send('hold', { key: KEY, ttlMs: 600_000, windDownMs: 500 })
+    const holding = await first.waitForLine('it holds', ({ holding: key }) => key === KEY)
+    second.send('hold', { key: KEY, ttlMs: 600_000, windDownMs: 0, waitMs: 60_000 })
     const exit = await first.stop()
     expect(exit).toEqual({ code: 0, signal: null })
-    expect(first.said).toContainEqual({ abortedBy: 'closing', heldStill: true })
-    const ended = await first.hears('its work ended', ({ workEnded }) => workEnded === KEY)
+    expect(first.output).toContainEqual({ abortedBy: 'closing', heldStill: true })
+    const ended = await first.waitForLine('its work ended', ({ workEnded }) => workEnded === KEY)
     expect(ended.heldStill).toBe(true)
-    const next = await second.hears('it holds', ({ holding: key }) => key === KEY)
+    const next = await second.waitForLine('it holds', ({ holding: key }) => key === KEY)
     expect(Number(next.atUs)).toBeGreaterThan(Number(ended.atUs))
     expect(next.token).toBeGreaterThan(Number(holding.token))
   })
@@ -32,14 +35,14 @@ describe('a process that ends', () => {
   it('by SIGKILL: the next one gets the key only after the TTL has expired, with a higher token', async () => {
     const { first, second } = await two()
     const ttlMs = 2_000
-    const held = await first.ask('acquire', { key: KEY, ttlMs, waitMs: 20_000 })
-    const died = await first.ask('check', { key: KEY })
+    const held = await first.request('acquire', { key: KEY, ttlMs, waitMs: 20_000 })
+    const died = await first.request('check', { key: KEY })
     await first.kill()
     // The wait ends before the default TTL of 30 s would, so a lease that ignored `ttlMs` is not granted in time.
-    const taken = await second.ask('acquire', { key: KEY, ttlMs: 600_000, waitMs: ttlMs + 15_000 }, 60_000)
+    const taken = await second.request('acquire', { key: KEY, ttlMs: 600_000, waitMs: ttlMs + 15_000 }, 60_000)
     expect(taken.is).toBe('granted')
     expect(taken.token).toBeGreaterThan(Number(held.token))
-    const [grant] = grantsOf(second.said)
+    const [grant] = extractGrants(second.output)
     const afterMs = (Number(grant?.answeredUs) - Number(died.atUs)) / 1000
     expect(afterMs).toBeGreaterThan(Number(died.remainingMs))
   })

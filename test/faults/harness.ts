@@ -7,9 +7,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach } from 'vitest'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { programPath } from '../servers/programs.js'
-import { threadStates } from '../servers/ps.js'
+import { readThreadStates } from '../servers/ps.js'
 
 const cleanups: (() => unknown)[] = []
 
@@ -41,17 +41,17 @@ export async function waitUntil<Value>(
 }
 
 /** Creates a folder that is removed after the test. */
-export function folder(): string {
+export function createTempFolder(): string {
   const path = mkdtempSync(join(tmpdir(), 'holdfast-faults-'))
   cleanups.push(() => rmSync(path, { recursive: true, force: true, maxRetries: 5 }))
   return path
 }
 
 /** Registers a cleanup for the end of the test. Cleanups run in reverse order. */
-export const atEnd = (cleanup: () => unknown): void => void cleanups.push(cleanup)
+export const addCleanup = (cleanup: () => unknown): void => void cleanups.push(cleanup)
 
 /** A line of a program's output. */
-export type Said = { readonly [name: string]: unknown }
+export type OutputLine = { readonly [name: string]: unknown }
 
 export interface Exit {
   readonly code: number | null
@@ -68,7 +68,7 @@ export interface StartOptions {
 export class Program {
   readonly pid: number
   /** The program's output so far. */
-  readonly said: Said[] = []
+  readonly output: OutputLine[] = []
   readonly exited: Promise<Exit>
   exit: Exit | undefined
   stderr = ''
@@ -79,7 +79,7 @@ export class Program {
   constructor(command: string, args: readonly string[], { env, clock }: StartOptions = {}) {
     this.#child = spawn(command, args, {
       stdio: 'pipe',
-      env: { ...fastStart(), PATH: process.env.PATH, ...env, ...clock?.env },
+      env: { ...fastStartEnv(), PATH: process.env.PATH, ...env, ...clock?.env },
     })
     this.pid = this.#child.pid ?? 0
     this.#child.stdin?.on('error', () => {}) // the program may have exited
@@ -99,28 +99,28 @@ export class Program {
       // The last output may still be in the pipe. A child of the program can keep the pipe open.
       this.#child.once('close', (code, signal) => end({ code, signal }))
     })
-    atEnd(() => this.kill())
+    addCleanup(() => this.kill())
   }
 
   /** Sends a command and waits for the reply. */
-  ask(command: string, details: Said = {}, timeoutMs?: number): Promise<Said> {
-    const id = this.tell(command, details)
-    return this.hears(`the answer to ${command}`, (line) => line.re === id, timeoutMs)
+  request(command: string, details: OutputLine = {}, timeoutMs?: number): Promise<OutputLine> {
+    const id = this.send(command, details)
+    return this.waitForLine(`the answer to ${command}`, (line) => line.re === id, timeoutMs)
   }
 
   /** Sends a command, and returns the id that the reply will have. */
-  tell(command: string, details: Said = {}): number {
+  send(command: string, details: OutputLine = {}): number {
     const id = ++this.#asked
     this.#child.stdin?.write(`${JSON.stringify({ id, do: command, ...details })}\n`)
     return id
   }
 
   /** Waits for a line. */
-  hears(what: string, is: (line: Said) => boolean, timeoutMs?: number): Promise<Said> {
+  waitForLine(what: string, is: (line: OutputLine) => boolean, timeoutMs?: number): Promise<OutputLine> {
     return waitUntil(
       `${what} (process ${this.pid})`,
       () => {
-        const found = this.said.find(is)
+        const found = this.output.find(is)
         if (found === undefined && this.exit !== undefined)
           throw new Error(
             `process ${this.pid} ended (${this.exit.signal ?? this.exit.code}) before ${what}: ${this.stderr}`,
@@ -146,12 +146,15 @@ export class Program {
   /** Sends SIGSTOP. */
   async freeze(): Promise<void> {
     this.#signal('SIGSTOP')
-    await this.frozen()
+    await this.waitUntilFrozen()
   }
 
   /** Waits until the process has stopped. */
-  async frozen(): Promise<void> {
-    await waitUntil(`process ${this.pid} is frozen`, () => threadStates(this.pid)[0] === 'T' || this.exit !== undefined)
+  async waitUntilFrozen(): Promise<void> {
+    await waitUntil(
+      `process ${this.pid} is frozen`,
+      () => readThreadStates(this.pid)[0] === 'T' || this.exit !== undefined,
+    )
   }
 
   /** SIGCONT. */
@@ -167,7 +170,7 @@ export class Program {
     const lines = (this.#rest + text).split('\n')
     this.#rest = lines.pop() ?? ''
     for (const line of lines) {
-      if (line.startsWith('{')) this.said.push(JSON.parse(line))
+      if (line.startsWith('{')) this.output.push(JSON.parse(line))
       else this.stderr += `${line}\n`
     }
   }
@@ -177,14 +180,18 @@ const program = (name: string) => fileURLToPath(new URL(`./programs/${name}.mjs`
 const built = fileURLToPath(new URL('../../dist/index.js', import.meta.url))
 
 /** Starts a program of ./programs and waits until it is ready. The programs use the built package. */
-export async function start(name: string, args: readonly string[] = [], options: StartOptions = {}): Promise<Program> {
-  const started = launch(name, args, options)
-  await started.hears('it is ready', (line) => line.ready === true)
+export async function startProgram(
+  name: string,
+  args: readonly string[] = [],
+  options: StartOptions = {},
+): Promise<Program> {
+  const started = spawnProgram(name, args, options)
+  await started.waitForLine('it is ready', (line) => line.ready === true)
   return started
 }
 
 /** Starts one of the programs beside this file. */
-export function launch(name: string, args: readonly string[] = [], options: StartOptions = {}): Program {
+export function spawnProgram(name: string, args: readonly string[] = [], options: StartOptions = {}): Program {
   if (!existsSync(built)) throw new Error('the library is not built: run `npm run build` first')
   return new Program(process.execPath, [program(name), ...args], options)
 }

@@ -7,7 +7,7 @@ import { describe, expect, it } from 'vitest'
 import { sqliteStore } from '../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { SOAK } from '../runner/soak.js'
-import { folder, launch, type Program, start, waitUntil } from './harness.js'
+import { createTempFolder, type Program, spawnProgram, startProgram, waitUntil } from './harness.js'
 
 const KEY = 'k'
 const TTL_MS = 10_000
@@ -34,7 +34,7 @@ const OPERATIONS = [
   'prune',
 ] as const
 
-const tokensOf = ({ said }: Program) => said.flatMap(({ token }) => (typeof token === 'number' ? [token] : []))
+const tokensOf = ({ output: said }: Program) => said.flatMap(({ token }) => (typeof token === 'number' ? [token] : []))
 
 /** Checks that the file is intact, and that the key is granted with a higher token within one ttl and two polls. */
 async function expectSound(path: string, dead: Program): Promise<void> {
@@ -70,8 +70,8 @@ describe('SIGKILL', () => {
       // The number of statements varies slightly between runs, so continue until the process survives.
       let nth = 1
       for (; ; nth++) {
-        const path = join(folder(), 'leases.db')
-        const dead = launch('killed', [path, operation, String(nth), 'before', COUNTED])
+        const path = join(createTempFolder(), 'leases.db')
+        const dead = spawnProgram('killed', [path, operation, String(nth), 'before', COUNTED])
         const { code, signal } = await dead.exited
         await expectSound(path, dead)
         if (signal === 'SIGKILL') continue
@@ -79,8 +79,8 @@ describe('SIGKILL', () => {
         break
       }
       expect(nth).toBeGreaterThan(1)
-      const path = join(folder(), 'leases.db')
-      const dead = launch('killed', [path, operation, String(nth - 1), 'after', COUNTED])
+      const path = join(createTempFolder(), 'leases.db')
+      const dead = spawnProgram('killed', [path, operation, String(nth - 1), 'after', COUNTED])
       await dead.exited
       await expectSound(path, dead)
     })
@@ -89,10 +89,10 @@ describe('SIGKILL', () => {
   it(
     `at any moment of a process that never rests, ${ROUNDS} times on one file`,
     async () => {
-      const path = join(folder(), 'leases.db')
+      const path = join(createTempFolder(), 'leases.db')
       let last = 0
       for (let round = 0; round < ROUNDS; round++) {
-        const dead = await start('killed', [path, 'hammer', '0', 'before', COUNTED])
+        const dead = await startProgram('killed', [path, 'hammer', '0', 'before', COUNTED])
         const after = 1 + ((round * 7) % 23)
         await waitUntil(
           'it has been at it for a while',

@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { admits, checkAndSortGrants, resolveResource } from '../../src/fence/fence.js'
 import type { Grant } from '../../src/protocol/contract.js'
-import { setUp } from '../client/world.js'
+import { createClientFixture } from '../client/fixture.js'
 
 const grant: Grant = { key: 'k', token: 1, claim: 'a', holder: 'test' }
 const invalid = (option: string) => expect.objectContaining({ name: 'InvalidArgumentError', option })
@@ -34,7 +34,7 @@ it.each<[string, unknown]>([
 })
 
 it('a fence advises passing lease.grant only if it was given a lease', async () => {
-  const lease = await setUp().client().acquire('k')
+  const lease = await createClientFixture().client().acquire('k')
   expect(() => checkAndSortGrants([lease as never])).toThrow('pass lease.grant')
   expect(() => checkAndSortGrants([{ ...grant, claim: '' }])).toThrow('must be a non-empty string; got')
 })

@@ -11,7 +11,7 @@ export const [OLD_TOKEN, RECENT_TOKEN] = [tokenOfAge(7.1), tokenOfAge(6.9)]
 export const grantWithToken = (key: string, token: number): Grant => ({ key, token, claim: 'a', holder: 'a' })
 
 /** A new fence, whose table does not exist yet. */
-export interface Subject {
+export interface PruneTarget {
   write(grant: Grant): Promise<unknown>
   /** Stores many resources faster than `write`. Called after a `write`. */
   seed(resources: readonly string[], token: number): Promise<unknown>
@@ -22,7 +22,7 @@ export interface Subject {
 }
 
 /** Wraps `client`, so that `before` gets the arguments of each call of `method` first. */
-export function intercepting<Client extends object>(
+export function interceptMethod<Client extends object>(
   client: Client,
   method: keyof Client,
   before: (...values: unknown[]) => unknown,
@@ -34,7 +34,7 @@ export function intercepting<Client extends object>(
   return new Proxy(client, { get: (target, name) => (name === method ? call : Reflect.get(target, name)) })
 }
 
-export function definePruneTests(open: () => Subject | Promise<Subject>): void {
+export function definePruneTests(open: () => PruneTarget | Promise<PruneTarget>): void {
   it('prune deletes old timestamps, and keeps recent ones, counters and tokens of Kubernetes', async () => {
     const fence = await open()
     const kept = {

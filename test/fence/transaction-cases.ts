@@ -6,7 +6,7 @@ import { waitUntil } from '../servers/waiting.js'
 
 export type Query = (sql: string) => Promise<unknown>
 
-export interface Way {
+export interface FenceTransactionTarget {
   /** Calls `transaction` of a fence, on a pool of several connections. */
   transaction<T>(grant: Grant | readonly Grant[], work?: (query: Query) => Promise<T>): Promise<T>
   /** The value of a row of the table `register (name, value)`. */
@@ -20,7 +20,7 @@ export interface Way {
   /** Whether a new holder stays ahead of the old one between two slices of its wait. */
   readonly keepsPlace?: boolean
   /** Resolves when the client library has noticed the next closed connection. */
-  nextClose?(): Promise<unknown>
+  waitForNextClose?(): Promise<unknown>
   /** How many transactions wait for a lock. */
   lockWaits(): Promise<number>
 }
@@ -29,7 +29,7 @@ let names = 0
 const fresh = () => `fenced ${++names}`
 const grantOf = (key: string, token: number): Grant => ({ key, token, claim: `claim ${token}`, holder: 'a test' })
 
-export function transactionCases(way: () => Way): void {
+export function defineFenceTransactionTests(way: () => FenceTransactionTarget): void {
   const write = (grant: Grant, value: string, then?: () => Promise<unknown>) =>
     way().transaction(grant, async (query) => {
       await query(`delete from register where name = '${grant.key}'`)
@@ -93,7 +93,7 @@ export function transactionCases(way: () => Way): void {
     async (then) => {
       const key = fresh()
       const frozen = way().transaction(grantOf(key, 1), async (query) => {
-        const closed = way().nextClose?.()
+        const closed = way().waitForNextClose?.()
         await query(way().shortIdleLimit)
         await write(grantOf(key, 2), 'next')
         await closed

@@ -4,7 +4,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
 import { type Blocker, type FenceEvent, LockWaitMonitor } from '../../src/fence/wait-monitor.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { captureWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 
 /** Waits behind connection 7, which has been idle since `idleSinceMs`. */
 function waitBehind(token: Blocker['token'], { idleSinceMs = 0, limitMs = Infinity, isDenied = false } = {}) {

@@ -2,7 +2,7 @@
 // it finishes, or what the client gets. `HOLDFAST_SEED=2` generates other programs.
 import { beforeAll, describe, expect, it, vi } from 'vitest'
 import { type Outcomes, runPrograms } from './fastify-program-runner.js'
-import { describeProgram, generatePrograms, type Program, SIMPLEST } from './fastify-programs.js'
+import { describeProgram, generatePrograms, type Program, SIMPLEST_PROGRAM } from './fastify-programs.js'
 import { FASTIFY_RELEASES } from './fastify-releases.js'
 
 const SEED = Number(process.env.HOLDFAST_SEED ?? 1)
@@ -161,7 +161,7 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
   }
 
   it('the runner sees a streamed response, and its replay', async () => {
-    const [outcomes] = await runPrograms(fastify, [{ ...SIMPLEST, handler: 'awaitsFile' }], 'idempotent')
+    const [outcomes] = await runPrograms(fastify, [{ ...SIMPLEST_PROGRAM, handler: 'awaitsFile' }], 'idempotent')
     const response = { status: 201, body: 'receipt', responses: 1 }
     expect(outcomes).toMatchObject([
       { ...response, handlerRuns: 1, handlerFinishes: 1 },
@@ -170,11 +170,11 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
   })
 
   it.each(Object.entries(NAMED))('%s, as in plain Fastify', async (_title, parts) => {
-    expect(await compare([{ ...SIMPLEST, ...parts }])).toMatchObject([{ verdict: 'same' }])
+    expect(await compare([{ ...SIMPLEST_PROGRAM, ...parts }])).toMatchObject([{ verdict: 'same' }])
   })
 
   it.each(ACCEPTED)('$name is a known difference from plain Fastify', async ({ name, example }) => {
-    const results = await compare([{ ...SIMPLEST, ...example }])
+    const results = await compare([{ ...SIMPLEST_PROGRAM, ...example }])
     expect(results.map(({ program, verdict }) => acceptedAs(program, verdict) ?? verdict)).toEqual([name])
   })
 

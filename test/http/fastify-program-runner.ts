@@ -13,7 +13,7 @@ import {
   GUARDS,
   HANDLERS,
   type Hook,
-  ON_SENDS,
+  ON_SEND_HOOKS,
   type Program,
   RESPONSE_BYTES_MAX,
 } from './fastify-programs.js'
@@ -99,7 +99,7 @@ class Route {
       onRequest: [guard(({ reply }) => this.#watch(reply)), guard(GUARDS[program.onRequest])],
       preHandler: [guard(GUARDS[program.guardBefore]), preHandler, guard(GUARDS[program.guardAfter])],
       preSerialization: [withBody(DELAYS[program.preSerialization])],
-      onSend: [withBody(ON_SENDS[program.onSendBefore]), onSend, withBody(ON_SENDS[program.onSendAfter])],
+      onSend: [withBody(ON_SEND_HOOKS[program.onSendBefore]), onSend, withBody(ON_SEND_HOOKS[program.onSendAfter])],
       onError: [withBody(DELAYS[program.onError])],
     }
     const routeHooks: Record<string, unknown> = {}

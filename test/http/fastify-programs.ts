@@ -58,7 +58,7 @@ export const GUARDS = {
   },
 } satisfies Record<string, Hook | undefined>
 
-export const ON_SENDS = {
+export const ON_SEND_HOOKS = {
   ...DELAYS,
   throws: async ({ reply }) => void (reply.statusCode < 500 && fail()),
   streams: async (actions, _done, body) => (Object(body).length > 0 ? slowStream(actions, () => body) : body),
@@ -143,8 +143,8 @@ const PARTS = {
   guardBefore: { chance: 0.15, forms: namesOf(GUARDS) },
   guardAfter: { chance: 0.35, forms: namesOf(GUARDS) },
   preSerialization: { chance: 0.15, forms: namesOf(DELAYS) },
-  onSendBefore: { chance: 0.45, forms: namesOf(ON_SENDS) },
-  onSendAfter: { chance: 0.45, forms: namesOf(ON_SENDS) },
+  onSendBefore: { chance: 0.45, forms: namesOf(ON_SEND_HOOKS) },
+  onSendAfter: { chance: 0.45, forms: namesOf(ON_SEND_HOOKS) },
   onError: { chance: 0.1, forms: namesOf(DELAYS) },
   errorHandler: { chance: 0.35, forms: namesOf(ERROR_HANDLERS) },
   addedWith: { chance: 1, forms: ['route', 'addHook'] },
@@ -163,7 +163,7 @@ function programOf(choose: (chance: number, count: number) => number): Program {
   return Object.fromEntries(parts)
 }
 
-export const SIMPLEST: Program = programOf(() => 0)
+export const SIMPLEST_PROGRAM: Program = programOf(() => 0)
 
 export function generatePrograms(count: number, seed: number): Program[] {
   const random = seededRandom(seed)
@@ -175,6 +175,6 @@ export function generatePrograms(count: number, seed: number): Program[] {
 /** Lists the parts that differ from the simplest program. */
 export const describeProgram = (program: Program): string =>
   namesOf(PARTS)
-    .filter((part) => program[part] !== SIMPLEST[part])
+    .filter((part) => program[part] !== SIMPLEST_PROGRAM[part])
     .map((part) => `${part}=${program[part]}`)
     .join(' ')

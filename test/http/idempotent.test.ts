@@ -8,13 +8,13 @@ import { isHeaderKeptByDefault, responseCodec } from '../../src/http/stored-resp
 import type { Records } from '../../src/idempotency/contract.js'
 import { StoreError } from '../../src/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
-import { frameworks, OUTER_HEADER, type Running } from './servers.js'
+import { frameworks, OUTER_HEADER, type RunningApp } from './servers.js'
 
 const JSON_BODY = '{"amount":100,"to":"shop"}'
 
 describe.each(frameworks)('$name', ({ start }) => {
   async function withShop(
-    test: (shop: Running & { records: Records; errors: unknown[] }) => Promise<void>,
+    test: (shop: RunningApp & { records: Records; errors: unknown[] }) => Promise<void>,
     options: Omit<IdempotentOptions<never>, 'scope'> = {},
     records: Records = memoryRecords(),
   ): Promise<void> {
@@ -28,7 +28,7 @@ describe.each(frameworks)('$name', ({ start }) => {
   }
 
   const post = (
-    { send }: Running,
+    { send }: RunningApp,
     {
       key = '"key-1"',
       how = 'plain',

@@ -14,12 +14,12 @@ import type { AddressInfo } from 'node:net'
 import { gunzipSync } from 'node:zlib'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { seededRandom } from '../../src/testing/index.js'
-import { BYTES_MAX, COMPRESSIONS, type Plan, responders } from './responders.js'
+import { COMPRESSIONS, RESPONSE_BYTES_MAX, type ResponsePlan, responders } from './responders.js'
 import { listen } from './servers.js'
 
 const random = seededRandom(1)
 /** The largest size fills the buffers of Node's streams, even when it is compressed. */
-const SIZES = [0, 1, BYTES_MAX - 1, BYTES_MAX, BYTES_MAX + 1, 120_000]
+const SIZES = [0, 1, RESPONSE_BYTES_MAX - 1, RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX + 1, 120_000]
 const UNTYPED = { location: '/orders/7', 'set-cookie': 'theme=dark' }
 const TYPED = { ...UNTYPED, 'content-type': 'text/plain; charset=utf-8' }
 const CONTENTS = [
@@ -56,7 +56,7 @@ async function post(port: number, path: string, key: number, ignored: readonly s
 
 describe.each(responders)('$name', ({ stylesWith, create }) => {
   describe.each(COMPRESSIONS)('with compression %s', (compression) => {
-    let plan: Plan
+    let plan: ResponsePlan
     let [port, key, runs] = [0, 0, 0]
     let close: () => Promise<void>
     beforeAll(async () => {
@@ -85,7 +85,7 @@ describe.each(responders)('$name', ({ stylesWith, create }) => {
         const retry = await post(port, '/protected', key, ignored)
         const recorded = compression === 'nearer to the handler' ? first.encoded : first.body
         const replayed = { ...first.seen.headers, 'idempotency-replayed': 'true', 'set-cookie': undefined }
-        if (recorded.length > BYTES_MAX) expect(String(retry.body), which).toContain('UNKNOWN_OUTCOME')
+        if (recorded.length > RESPONSE_BYTES_MAX) expect(String(retry.body), which).toContain('UNKNOWN_OUTCOME')
         else expect(retry.seen, which).toEqual({ ...first.seen, headers: replayed })
         expect(runs, which).toBe(1)
       }

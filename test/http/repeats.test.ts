@@ -5,7 +5,7 @@ import { describe, expect, it, vi } from 'vitest'
 import type { IdempotentOptions } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { type Framework, frameworks, type Running } from './servers.js'
+import { type Framework, frameworks, type RunningApp } from './servers.js'
 
 /** Status, whether it is a replay, and the code of a refusal or the text. */
 type Reply = readonly [status: number, replayed: boolean, text: string]
@@ -13,7 +13,7 @@ type Reply = readonly [status: number, replayed: boolean, text: string]
 async function withShop(
   { start }: Framework,
   test: (
-    shop: Running['shop'],
+    shop: RunningApp['shop'],
     ask: (how: string, more?: { body?: string; signal?: AbortSignal }) => Promise<Reply>,
     state: () => Promise<string | undefined>,
   ) => Promise<void>,

@@ -16,15 +16,15 @@ import { stream } from 'hono/streaming'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 
-export const BYTES_MAX = 2_000
-const options = { scope: () => 'ada', responseBytesMax: BYTES_MAX }
+export const RESPONSE_BYTES_MAX = 2_000
+const options = { scope: () => 'ada', responseBytesMax: RESPONSE_BYTES_MAX }
 
 /** Where compression is, seen from the middleware. */
 export const COMPRESSIONS = ['off', 'nearer to the client', 'nearer to the handler'] as const
 type Compression = (typeof COMPRESSIONS)[number]
 
 /** The response that the handler sends. */
-export interface Plan {
+export interface ResponsePlan {
   readonly style: string
   readonly status: number
   readonly headers: Readonly<Record<string, string>>
@@ -35,7 +35,7 @@ interface Responder {
   readonly name: string
   stylesWith(compression: Compression): string[]
   /** The handler calls `next` once per run. */
-  create(compression: Compression, next: () => Plan): Promise<Server>
+  create(compression: Compression, next: () => ResponsePlan): Promise<Server>
 }
 
 /** Lists each route's middlewares, from the client to the handler. */
@@ -56,7 +56,7 @@ async function* slowly<T>(chunks: readonly T[]): AsyncGenerator<T> {
   }
 }
 
-type ExpressStyles = Record<string, (res: express.Response, plan: Plan) => unknown>
+type ExpressStyles = Record<string, (res: express.Response, plan: ResponsePlan) => unknown>
 
 const EXPRESS: ExpressStyles = {
   'a string': (res, { parts }) => res.send(parts.join('')),
@@ -113,7 +113,7 @@ function expressResponder(name: string, createApp: typeof express): Responder {
   }
 }
 
-const FASTIFY: Record<string, (plan: Plan) => unknown> = {
+const FASTIFY: Record<string, (plan: ResponsePlan) => unknown> = {
   'a string': ({ parts }) => parts.join(''),
   'a buffer, or nothing,': ({ parts }) => (parts.length === 0 ? undefined : Buffer.from(parts.join(''))),
   'a stream of strings': ({ parts }) => Readable.from(parts),
@@ -147,7 +147,7 @@ const fastifyResponder: Responder = {
   },
 }
 
-const HONO: Record<string, (c: Context, plan: Plan) => Response> = {
+const HONO: Record<string, (c: Context, plan: ResponsePlan) => Response> = {
   'a string': (c, { parts }) => c.body(parts.join('')),
   'a buffer': (c, { parts }) => c.body(Buffer.from(parts.join(''))),
   'a stream of strings': (c, { parts }) => c.body(ReadableStream.from(parts)),

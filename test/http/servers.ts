@@ -28,7 +28,7 @@ export interface Shop {
   gate: Promise<void>
 }
 
-export interface Running {
+export interface RunningApp {
   readonly shop: Shop
   send(path: string, init?: RequestInit): Promise<Response>
   close(): Promise<void>
@@ -38,7 +38,7 @@ type Options = Omit<IdempotentOptions<never>, 'scope'>
 
 export interface Framework {
   readonly name: string
-  start(records: Records, options?: Options): Promise<Running>
+  start(records: Records, options?: Options): Promise<RunningApp>
 }
 
 /** A header that an earlier middleware sets, as CORS does. */
@@ -63,7 +63,7 @@ const emptyOf = (how: string) => Number(how.slice(6) || 204)
 const LARGE = 'x'.repeat(5_000)
 const BINARY = Uint8Array.from({ length: 256 }, (_, byte) => byte)
 
-export async function listen(server: Server): Promise<Omit<Running, 'shop'>> {
+export async function listen(server: Server): Promise<Omit<RunningApp, 'shop'>> {
   if (!server.listening) await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
   const { port } = server.address() as AddressInfo
   return {
@@ -97,7 +97,7 @@ async function webHandler(shop: Shop, request: Request, run: RunInfo | undefined
   return response
 }
 
-async function startExpress(create: typeof express, records: Records, options?: Options): Promise<Running> {
+async function startExpress(create: typeof express, records: Records, options?: Options): Promise<RunningApp> {
   const shop = newShop()
   const app = create()
   app.use((_req, res, next) => {
@@ -142,7 +142,7 @@ async function startExpress(create: typeof express, records: Records, options?: 
   return { shop, ...(await listen(createServer(app))) }
 }
 
-async function startFastify(fastify: CreateFastify, records: Records, options?: Options): Promise<Running> {
+async function startFastify(fastify: CreateFastify, records: Records, options?: Options): Promise<RunningApp> {
   const shop = newShop()
   const app = fastify({ forceCloseConnections: true })
   const scope = (request: { headers: Record<string, string | string[] | undefined> }) =>

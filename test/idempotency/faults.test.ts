@@ -11,8 +11,8 @@ import { redisRecords } from '../../src/stores/redis/index.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer, waitUntil } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { pgPool } from '../stores/postgres/clients.js'
-import { held } from './world.js'
+import { createPgPool } from '../stores/postgres/clients.js'
+import { createPendingWork } from './fixture.js'
 
 const HOUR_S = 3_600
 const KEYS_PREFIX = 'holdfast-record:'
@@ -33,7 +33,7 @@ interface Opened {
 const stores: Record<string, () => Promise<Opened>> = {
   async postgres() {
     const server = await PostgresServer.start({ clock: true, settings: ['fsync = on'] })
-    const pool = pgPool(server.url)
+    const pool = createPgPool(server.url)
     await pool.query('create table naive (key text primary key, until_at timestamptz, result text)')
     return {
       server,
@@ -70,7 +70,7 @@ const stores: Record<string, () => Promise<Opened>> = {
     return {
       server,
       records: mysqlRecords(pool),
-      step: async (seconds) => server.step(seconds),
+      step: async (seconds) => server.setClock(seconds),
       async naive(key, ttlMs, work) {
         const [rows] = await pool.query('SELECT result FROM naive WHERE k = ?', [key])
         const [row] = rows as { result: string | null }[]
@@ -281,7 +281,7 @@ describe.each(Object.keys(stores))('on %s', (name) => {
 
   it('when the server clock jumps an hour ahead, an active run looks unknown and no second run starts', async () => {
     const key = fresh()
-    const { work, end, runs } = held<string>()
+    const { work, end, runs } = createPendingWork<string>()
     const first = once(opened.records, { key, fingerprint, ttlMs: 60_000 }, work)
     await waitUntil('the run', () => runs.length === 1)
     let others = 0
@@ -298,7 +298,7 @@ describe.each(Object.keys(stores))('on %s', (name) => {
     expect(await other()).toBe('paid')
     expect(others).toBe(0)
 
-    const naive = held<string>()
+    const naive = createPendingWork<string>()
     const naiveKey = `naive ${key}`
     void opened.naive(naiveKey, 60_000, () => naive.work({} as never)).catch(() => {})
     await waitUntil('the naive run', () => naive.runs.length === 1)
@@ -310,7 +310,7 @@ describe.each(Object.keys(stores))('on %s', (name) => {
 
   it('a run that was taken over after such a step cannot overwrite the record of the next run', async () => {
     const key = fresh()
-    const { work, end, runs } = held<string>()
+    const { work, end, runs } = createPendingWork<string>()
     const first = once(opened.records, { key, fingerprint, ttlMs: 60_000 }, work)
     await waitUntil('the run', () => runs.length === 1)
     await opened.step(HOUR_S)
@@ -327,7 +327,7 @@ describe.each(Object.keys(stores))('on %s', (name) => {
   it('when the server clock jumps back, active runs continue and results are replayed', async () => {
     const [running, done] = [fresh(), fresh()]
     await once(opened.records, { key: done, fingerprint }, () => 'paid')
-    const { work, end, runs } = held<string>()
+    const { work, end, runs } = createPendingWork<string>()
     const first = once(opened.records, { key: running, fingerprint, ttlMs: 60_000 }, work)
     await waitUntil('the run', () => runs.length === 1)
     await opened.step(-HOUR_S)

@@ -2,7 +2,7 @@
 import { expect, it, vi } from 'vitest'
 import type { Records } from '../../src/idempotency/contract.js'
 import { once } from '../../src/idempotency/index.js'
-import { createOnceFixture, FINGERPRINT, KEY } from './world.js'
+import { createOnceFixture, FINGERPRINT, KEY } from './fixture.js'
 
 const FREEZE_MS = 31_000
 

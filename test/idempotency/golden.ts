@@ -46,7 +46,7 @@ export const goldenRecords: readonly GoldenRecord[] = [
   record('over', 2, { keepUs: PAST_US, text: '{}' }),
 ]
 
-export async function readsGolden(records: Records): Promise<void> {
+export async function expectReadsGoldenRecords(records: Records): Promise<void> {
   const [{ token, attempt }] = goldenRecords as [GoldenRecord]
   const begin = (key: string, more: object = {}) =>
     records.begin(makeBeginRequest({ key, fingerprint: 'h1-a', ...more }))

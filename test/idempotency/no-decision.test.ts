@@ -1,7 +1,7 @@
 // An `onUnknown` function that returns no decision causes a warning. Work without a result may rely on being skipped.
 import { expect, it } from 'vitest'
-import { captureWarnings } from '../core/printed.js'
-import { createOnceFixture } from './world.js'
+import { captureWarnings } from '../core/capture-warnings.js'
+import { createOnceFixture } from './fixture.js'
 
 const WARNING = expect.stringMatching(/^HOLDFAST_ARGUMENT_IGNORED: onUnknown returned no decision.*\{ value \}/)
 

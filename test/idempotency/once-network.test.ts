@@ -5,7 +5,7 @@ import type { Records } from '../../src/idempotency/contract.js'
 import { NotRecordedError, once, UnknownOutcomeError } from '../../src/idempotency/index.js'
 import { StoreError } from '../../src/index.js'
 import { captureWarningsWithCode } from '../core/expected-warnings.js'
-import { createOnceFixture, FINGERPRINT, held, KEY, watched } from './world.js'
+import { createOnceFixture, createPendingWork, FINGERPRINT, KEY, trackPromise } from './fixture.js'
 
 const never = () => {
   throw new Error('must not run')
@@ -26,7 +26,7 @@ it('1,000 keys at once run once each on records that need five seconds to claim 
   }
   let runs = 0
   const results = Array.from({ length: 1_000 }, (_, i) =>
-    watched(once(records, { key: `k${i}`, fingerprint: FINGERPRINT, clock }, () => ++runs)),
+    trackPromise(once(records, { key: `k${i}`, fingerprint: FINGERPRINT, clock }, () => ++runs)),
   )
   await clock.advance(10_000)
   expect(results.filter(({ state }) => state === 'done')).toHaveLength(1_000)
@@ -86,7 +86,7 @@ describe('a network that loses things', () => {
   it('a claim that goes unanswered twice is withdrawn and does not block the key', async () => {
     const world = createOnceFixture()
     world.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'passes')
-    const result = watched(world.run(never))
+    const result = trackPromise(world.run(never))
     await world.clock.advance(17_000)
     expect(result.error).toBeInstanceOf(StoreError)
     world.networkOutcome = () => 'passes'
@@ -96,7 +96,7 @@ describe('a network that loses things', () => {
   it('a failed withdrawal is retried, so that the claim does not look like an unknown run', async () => {
     const world = createOnceFixture()
     world.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'refused')
-    const result = watched(world.run(never, { callTimeoutMs: 2_000 }))
+    const result = trackPromise(world.run(never, { callTimeoutMs: 2_000 }))
     await world.clock.advance(10_000)
     expect(result.error).toBeInstanceOf(StoreError)
     world.networkOutcome = () => 'passes'
@@ -109,7 +109,7 @@ describe('a network that loses things', () => {
     const world = createOnceFixture()
     world.networkOutcome = (operation, call) =>
       operation !== 'begin' ? 'passes' : call === 1 ? 'reply lost' : 'refused'
-    const result = watched(world.run(never, { callTimeoutMs: 2_000 }))
+    const result = trackPromise(world.run(never, { callTimeoutMs: 2_000 }))
     await world.clock.advance(5_000)
     expect(result.error).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause: { outcome: 'none' } })
     expect(world.sent.withdraw).toBe(1)
@@ -125,9 +125,9 @@ describe('a network that loses things', () => {
   it('of a failure, asked for again after another run has begun, leaves the caller the error of the work', async () => {
     const world = createOnceFixture()
     world.networkOutcome = (operation, call) => (operation === 'finish' && call === 1 ? 'reply lost' : 'passes')
-    const first = watched(world.run(() => Promise.reject(new Error('no money'))))
+    const first = trackPromise(world.run(() => Promise.reject(new Error('no money'))))
     await world.clock.settle()
-    const { work } = held<number>()
+    const { work } = createPendingWork<number>()
     void world.run(work).catch(() => {})
     await world.clock.advance(10_000)
     expect(first.error).toMatchObject({ message: 'no money' })
@@ -145,7 +145,7 @@ describe('a network that loses things', () => {
   it('a record that never gets through is an error that has the outcome', async () => {
     const world = createOnceFixture()
     world.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
-    const result = watched(world.run(() => 'paid'))
+    const result = trackPromise(world.run(() => 'paid'))
     await world.clock.advance(60_000)
     expect(result.error).toBeInstanceOf(NotRecordedError)
     expect(result.error).toMatchObject({ key: KEY, outcome: { is: 'returned', value: 'paid' } })
@@ -157,7 +157,7 @@ describe('a network that loses things', () => {
     const warnings = captureWarningsWithCode('HOLDFAST_KEY_NOT_FREED')
     const world = createOnceFixture()
     world.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
-    const result = watched(world.run(() => Promise.reject(new Error('no'))))
+    const result = trackPromise(world.run(() => Promise.reject(new Error('no'))))
     await world.clock.advance(60_000)
     expect(result.error).toMatchObject({ message: 'no' })
     expect(warnings).toEqual([expect.stringContaining('the key could not be freed')])
@@ -173,7 +173,7 @@ describe('a network that loses things', () => {
   it('an abort while the claim is on its way runs nothing, and frees the key', async () => {
     const world = createOnceFixture()
     const controller = new AbortController()
-    const result = watched(world.run(never, { signal: controller.signal }))
+    const result = trackPromise(world.run(never, { signal: controller.signal }))
     controller.abort(new Error('gone'))
     await world.clock.settle()
     expect(result.error).toMatchObject({ message: 'gone' })

@@ -13,11 +13,11 @@ import { mysqlRecords } from '../../src/stores/mysql/index.js'
 import { postgresRecords } from '../../src/stores/postgres/index.js'
 import { redisRecords } from '../../src/stores/redis/index.js'
 import { sqliteRecords } from '../../src/stores/sqlite/index.js'
-import { folder, Program, type Said } from '../faults/harness.js'
+import { createTempFolder, type OutputLine, Program } from '../faults/harness.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { pgPool } from '../stores/postgres/clients.js'
+import { createPgPool } from '../stores/postgres/clients.js'
 
 const PAYER = fileURLToPath(new URL('./programs/payer.mjs', import.meta.url))
 /** Short, but a run with this ttl survives a stall of two seconds. */
@@ -42,7 +42,7 @@ afterAll(() => Promise.all([redis?.stop(), postgres?.stop(), mysql?.stop()]))
 
 const stores: Record<StoreName, () => Opened> = {
   sqlite() {
-    const address = join(folder(), 'records.db')
+    const address = join(createTempFolder(), 'records.db')
     const records = sqliteRecords({ path: address, Database, synchronous: 'normal' })
     return { address, records, close: () => records.close() }
   },
@@ -52,7 +52,7 @@ const stores: Record<StoreName, () => Opened> = {
     return { address, records: redisRecords(client), close: async () => client.disconnect() }
   },
   postgres() {
-    const pool = pgPool(postgres.url)
+    const pool = createPgPool(postgres.url)
     return { address: postgres.url, records: postgresRecords(pool), close: () => pool.end() }
   },
   mysql() {
@@ -67,7 +67,7 @@ const freshKey = () => `pay-${process.pid}-${++keys}`
 
 /** What the payment provider saw. */
 class Provider {
-  readonly path = join(folder(), 'effects')
+  readonly path = join(createTempFolder(), 'effects')
 
   constructor() {
     writeFileSync(this.path, '')
@@ -85,11 +85,12 @@ class Provider {
   }
 }
 
-const heard = (program: Program, name: string): Promise<Said> => program.hears(name, (said) => name in said, 45_000)
+const heard = (program: Program, name: string): Promise<OutputLine> =>
+  program.waitForLine(name, (said) => name in said, 45_000)
 
 async function go(...programs: Program[]): Promise<void> {
   await Promise.all(programs.map((program) => heard(program, 'ready')))
-  for (const program of programs) program.tell('go')
+  for (const program of programs) program.send('go')
 }
 
 /** Starts, lets it come as far as it says `until`, and kills it. */
@@ -159,7 +160,7 @@ describe('on all stores at once, since each waits for a ttl', () => {
       const frozen = provider.payer(store, address, key, 'once', { ttlMs: TTL_MS, freeze: 'after' })
       await go(frozen)
       await heard(frozen, 'effect')
-      await frozen.frozen()
+      await frozen.waitUntilFrozen()
       expect(await once(records, { ...request(key), waitMs: 30_000, onUnknown: 'run' }, () => 'by the next run')).toBe(
         'by the next run',
       )
@@ -190,7 +191,7 @@ describe.each(names)('on %s', (store) => {
       for (const payer of payers) await heard(payer, 'done')
       for (const key of all) {
         expect(provider.effects(key), key).toBe(1)
-        const answers = payers.flatMap(({ said }) =>
+        const answers = payers.flatMap(({ output: said }) =>
           said.filter((line) => line.paid === key).map((line) => line.paidBy),
         )
         expect(answers).toHaveLength(50)

@@ -19,7 +19,7 @@ export interface RecordsTarget {
 
 export interface RecordCase {
   readonly id: string
-  readonly about: string
+  readonly title: string
   run(target: RecordsTarget): Promise<void>
 }
 
@@ -40,7 +40,7 @@ export const makeBeginRequest = (more: Partial<BeginRequest> = {}): BeginRequest
 
 const DONE: End = { is: 'returned', text: '{"id":"é\\u0000 \\"1\\""}' }
 
-export async function ran(records: Records, request: BeginRequest): Promise<Begun & { is: 'run' }> {
+export async function beginOrThrow(records: Records, request: BeginRequest): Promise<Begun & { is: 'run' }> {
   const begun = await records.begin(request)
   if (begun.is !== 'run') throw new Error(`was to run, and is ${JSON.stringify(begun)}`)
   return begun
@@ -49,16 +49,16 @@ export async function ran(records: Records, request: BeginRequest): Promise<Begu
 export const recordCases: readonly RecordCase[] = [
   {
     id: 'new-key-runs',
-    about: 'an unused key runs, as the first attempt, with a token above 0',
+    title: 'an unused key runs, as the first attempt, with a token above 0',
     async run({ records }) {
-      const begun = await ran(records, makeBeginRequest())
+      const begun = await beginOrThrow(records, makeBeginRequest())
       expect(begun).toMatchObject({ attempt: 1, afterUnknown: false })
       expect(Number.isSafeInteger(begun.token) && begun.token > 0).toBe(true)
     },
   },
   {
     id: 'one-of-many-runs',
-    about: 'of many that ask at once through two handles exactly one runs',
+    title: 'of many that ask at once through two handles exactly one runs',
     async run({ records, other }) {
       for (let round = 0; round < 10; round++) {
         const key = `race-${round}`
@@ -71,9 +71,9 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'running-is-reported',
-    about: 'a repeat learns the holder and its remaining time',
+    title: 'a repeat learns the holder and its remaining time',
     async run({ records, other }) {
-      const { token } = await ran(records, makeBeginRequest({ holder: 'web-ä' }))
+      const { token } = await beginOrThrow(records, makeBeginRequest({ holder: 'web-ä' }))
       const begun = await other.begin(makeBeginRequest({ holder: 'web-2' }))
       expect(begun).toMatchObject({ is: 'running', holder: 'web-ä', token })
       const { remainingMs } = begun as { remainingMs: number }
@@ -83,10 +83,10 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'begin-is-repeatable',
-    about: 'a begin repeated by the claim that runs gets the same answer, and never shortens its ttl',
+    title: 'a begin repeated by the claim that runs gets the same answer, and never shortens its ttl',
     async run({ records, other, passMs, unitMs }) {
       const request = makeBeginRequest()
-      const first = await ran(records, request)
+      const first = await beginOrThrow(records, request)
       expect(await other.begin(request)).toEqual(first)
       expect(await other.begin({ ...request, ttlMs: 1, retentionMs: 1 })).toEqual(first)
       await passMs(unitMs)
@@ -95,10 +95,10 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'done-is-replayed',
-    about: 'a recorded result is replayed to every repeat, exactly as it was written',
+    title: 'a recorded result is replayed to every repeat, exactly as it was written',
     async run({ records, other }) {
       const request = makeBeginRequest()
-      const { token } = await ran(records, request)
+      const { token } = await beginOrThrow(records, request)
       expect(await records.finish(request, DONE, KEPT_MS)).toBe('recorded')
       expect(await other.begin(makeBeginRequest())).toEqual({ is: 'done', end: DONE, token, attempt: 1 })
       expect(await other.begin(request)).toEqual({ is: 'done', end: DONE, token, attempt: 1 })
@@ -106,21 +106,21 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'failure-is-replayed',
-    about: 'a recorded failure is replayed as a failure',
+    title: 'a recorded failure is replayed as a failure',
     async run({ records }) {
       const request = makeBeginRequest()
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await records.finish(request, { is: 'threw', text: 'no' }, KEPT_MS)
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'done', end: { is: 'threw', text: 'no' } })
     },
   },
   {
     id: 'empty-and-large-results',
-    about: 'an empty text and one of 300 kB come back as they were',
+    title: 'an empty text and one of 300 kB come back as they were',
     async run({ records }) {
       for (const [i, text] of ['', 'ü'.repeat(150_000)].entries()) {
         const request = makeBeginRequest({ key: `size-${i}` })
-        await ran(records, request)
+        await beginOrThrow(records, request)
         await records.finish(request, { is: 'returned', text }, KEPT_MS)
         const again = await records.begin(makeBeginRequest({ key: `size-${i}` }))
         expect(again.is === 'done' && again.end.text === text).toBe(true)
@@ -129,10 +129,10 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'finish-is-repeatable',
-    about: 'a record repeated after a lost reply is recorded, and changes nothing',
+    title: 'a record repeated after a lost reply is recorded, and changes nothing',
     async run({ records, other }) {
       const request = makeBeginRequest()
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await records.finish(request, DONE, KEPT_MS)
       expect(await other.finish(request, DONE, KEPT_MS)).toBe('recorded')
       expect(await other.finish(request, { is: 'forgotten' }, KEPT_MS)).toBe('lost')
@@ -141,11 +141,11 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'other-payload-is-refused',
-    about: 'the key with another fingerprint is refused, while it runs, when it is unknown and when it is done',
+    title: 'the key with another fingerprint is refused, while it runs, when it is unknown and when it is done',
     async run({ records, passMs, unitMs }) {
       const other = () => makeBeginRequest({ fingerprint: 'h1-b' })
       const request = makeBeginRequest({ ttlMs: unitMs })
-      await ran(records, request)
+      await beginOrThrow(records, request)
       expect(await records.begin(other())).toEqual({ is: 'reused', state: 'running' })
       await passMs(2 * unitMs)
       expect(await records.begin(other())).toEqual({ is: 'reused', state: 'unknown' })
@@ -156,7 +156,7 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'keys-are-exact',
-    about: 'keys that differ in case, in blanks at the end or in Unicode composition are different keys (G11)',
+    title: 'keys that differ in case, in blanks at the end or in Unicode composition are different keys (G11)',
     async run({ records }) {
       const keys = [
         'k',
@@ -176,14 +176,14 @@ export const recordCases: readonly RecordCase[] = [
         '💶',
         'x'.repeat(512),
       ]
-      for (const key of keys) await ran(records, makeBeginRequest({ key }))
+      for (const key of keys) await beginOrThrow(records, makeBeginRequest({ key }))
     },
   },
   {
     id: 'fingerprints-are-exact',
-    about: 'fingerprints that differ in case or in blanks at the end are different',
+    title: 'fingerprints that differ in case or in blanks at the end are different',
     async run({ records }) {
-      await ran(records, makeBeginRequest({ fingerprint: 'h1-a' }))
+      await beginOrThrow(records, makeBeginRequest({ fingerprint: 'h1-a' }))
       for (const fingerprint of ['h1-A', 'h1-a ', 'h1-á']) {
         expect(await records.begin(makeBeginRequest({ fingerprint }))).toMatchObject({ is: 'reused' })
       }
@@ -191,9 +191,9 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'crash-is-unknown',
-    about: 'a run whose ttl is over without a record is unknown, and stays so',
+    title: 'a run whose ttl is over without a record is unknown, and stays so',
     async run({ records, other, passMs, unitMs }) {
-      const { token } = await ran(records, makeBeginRequest({ ttlMs: unitMs, holder: 'web-9' }))
+      const { token } = await beginOrThrow(records, makeBeginRequest({ ttlMs: unitMs, holder: 'web-9' }))
       await passMs(3 * unitMs)
       for (let i = 0; i < 2; i++) {
         const begun = await other.begin(makeBeginRequest())
@@ -204,11 +204,11 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'takeover-after-unknown',
-    about: 'a claim with takeOver runs after the crash, with a bigger token, and knows of it',
+    title: 'a claim with takeOver runs after the crash, with a bigger token, and knows of it',
     async run({ records, other, passMs, unitMs }) {
-      const { token } = await ran(records, makeBeginRequest({ ttlMs: unitMs }))
+      const { token } = await beginOrThrow(records, makeBeginRequest({ ttlMs: unitMs }))
       await passMs(2 * unitMs)
-      const next = await ran(other, makeBeginRequest({ takeOver: true }))
+      const next = await beginOrThrow(other, makeBeginRequest({ takeOver: true }))
       expect(next).toMatchObject({ attempt: 2, afterUnknown: true })
       expect(next.token).toBeGreaterThan(token)
       expect(await records.begin(makeBeginRequest({ takeOver: true }))).toMatchObject({ is: 'running' })
@@ -216,9 +216,9 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'one-takeover',
-    about: 'of many that take over at once exactly one runs',
+    title: 'of many that take over at once exactly one runs',
     async run({ records, other, passMs, unitMs }) {
-      await ran(records, makeBeginRequest({ ttlMs: unitMs }))
+      await beginOrThrow(records, makeBeginRequest({ ttlMs: unitMs }))
       await passMs(2 * unitMs)
       const asked = Array.from({ length: 10 }, (_, i) =>
         (i % 2 ? records : other).begin(makeBeginRequest({ takeOver: true })),
@@ -228,13 +228,13 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'stale-runner-cannot-record',
-    about: 'a runner that was taken over cannot record, before or after the next run does',
+    title: 'a runner that was taken over cannot record, before or after the next run does',
     async run({ records, other, passMs, unitMs }) {
       const stale = makeBeginRequest({ ttlMs: unitMs })
-      await ran(records, stale)
+      await beginOrThrow(records, stale)
       await passMs(2 * unitMs)
       const next = makeBeginRequest({ takeOver: true })
-      await ran(other, next)
+      await beginOrThrow(other, next)
       const ends: End[] = [{ is: 'returned', text: 'stale' }, { is: 'forgotten' }, { is: 'unknown' }]
       for (const end of ends) expect(await records.finish(stale, end, KEPT_MS)).toBe('lost')
       expect(await records.extend(stale, LONG_MS, KEPT_MS)).toBe('lost')
@@ -246,10 +246,10 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'late-but-true-is-recorded',
-    about: 'a result that comes after the ttl, before a takeover, is recorded',
+    title: 'a result that comes after the ttl, before a takeover, is recorded',
     async run({ records, passMs, unitMs }) {
       const request = makeBeginRequest({ ttlMs: unitMs })
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await passMs(2 * unitMs)
       expect(await records.finish(request, DONE, KEPT_MS)).toBe('recorded')
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'done' })
@@ -257,10 +257,10 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'renewed-is-running',
-    about: 'a run that is renewed is not unknown',
+    title: 'a run that is renewed is not unknown',
     async run({ records, other, passMs, unitMs }) {
       const request = makeBeginRequest({ ttlMs: 4 * unitMs })
-      await ran(records, request)
+      await beginOrThrow(records, request)
       expect(await records.extend(request, LONG_MS, KEPT_MS)).toBe('extended')
       await passMs(5 * unitMs)
       expect(await other.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
@@ -268,10 +268,10 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'renewal-never-shortens',
-    about: 'a renewal for less leaves the later end of the ttl',
+    title: 'a renewal for less leaves the later end of the ttl',
     async run({ records, passMs, unitMs }) {
       const request = makeBeginRequest()
-      await ran(records, request)
+      await beginOrThrow(records, request)
       expect(await records.extend(request, 1, KEPT_MS)).toBe('extended')
       await passMs(unitMs)
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
@@ -279,10 +279,10 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'expiry-is-final',
-    about: 'a run whose ttl is over cannot be renewed any more',
+    title: 'a run whose ttl is over cannot be renewed any more',
     async run({ records, passMs, unitMs }) {
       const request = makeBeginRequest({ ttlMs: unitMs })
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await passMs(2 * unitMs)
       expect(await records.extend(request, LONG_MS, KEPT_MS)).toBe('lost')
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
@@ -290,13 +290,13 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'forgotten-runs-again',
-    about: 'a failure that is forgotten frees the key, for another payload too, with a bigger token',
+    title: 'a failure that is forgotten frees the key, for another payload too, with a bigger token',
     async run({ records, other }) {
       const request = makeBeginRequest()
-      const { token } = await ran(records, request)
+      const { token } = await beginOrThrow(records, request)
       expect(await records.finish(request, { is: 'forgotten' }, KEPT_MS)).toBe('recorded')
       expect(await records.finish(request, { is: 'forgotten' }, KEPT_MS)).toBe('recorded')
-      const next = await ran(other, makeBeginRequest({ fingerprint: 'h1-corrected' }))
+      const next = await beginOrThrow(other, makeBeginRequest({ fingerprint: 'h1-corrected' }))
       expect(next).toMatchObject({ attempt: 2, afterUnknown: false })
       expect(next.token).toBeGreaterThan(token)
       expect(await records.finish(request, DONE, KEPT_MS)).toBe('lost')
@@ -304,68 +304,68 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'ended-claim-is-refused',
-    about: 'a begin that arrives after its run was forgotten is refused',
+    title: 'a begin that arrives after its run was forgotten is refused',
     async run({ records }) {
       const request = makeBeginRequest()
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await records.finish(request, { is: 'forgotten' }, KEPT_MS)
       expect(await records.begin(request)).toEqual({ is: 'ended' })
     },
   },
   {
     id: 'given-up-is-unknown',
-    about: 'a run that says that it does not know is unknown at once',
+    title: 'a run that says that it does not know is unknown at once',
     async run({ records, other }) {
       const request = makeBeginRequest()
-      await ran(records, request)
+      await beginOrThrow(records, request)
       expect(await records.finish(request, { is: 'unknown' }, KEPT_MS)).toBe('recorded')
       expect(await other.begin(makeBeginRequest())).toMatchObject({ is: 'unknown', attempt: 1 })
     },
   },
   {
     id: 'forgetting-after-unknown',
-    about: 'a second run that forgets leaves the first one unknown',
+    title: 'a second run that forgets leaves the first one unknown',
     async run({ records, passMs, unitMs }) {
-      await ran(records, makeBeginRequest({ ttlMs: unitMs }))
+      await beginOrThrow(records, makeBeginRequest({ ttlMs: unitMs }))
       await passMs(2 * unitMs)
       const second = makeBeginRequest({ takeOver: true })
-      await ran(records, second)
+      await beginOrThrow(records, second)
       await records.finish(second, { is: 'forgotten' }, KEPT_MS)
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown', attempt: 2 })
       const third = makeBeginRequest({ takeOver: true })
-      await ran(records, third)
+      await beginOrThrow(records, third)
       await records.withdraw(third)
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown', attempt: 3 })
     },
   },
   {
     id: 'withdrawn-frees',
-    about: 'a claim that is withdrawn frees the key and is refused if it arrives again (G6)',
+    title: 'a claim that is withdrawn frees the key and is refused if it arrives again (G6)',
     async run({ records, other }) {
       const request = makeBeginRequest()
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await other.withdraw(request)
       expect(await records.begin(request)).toEqual({ is: 'ended' })
-      await ran(records, makeBeginRequest())
+      await beginOrThrow(records, makeBeginRequest())
     },
   },
   {
     id: 'withdrawn-before-it-came',
-    about: 'a begin that arrives after its withdrawal is refused, also for an unused key (G6)',
+    title: 'a begin that arrives after its withdrawal is refused, also for an unused key (G6)',
     async run({ records, other }) {
       const request = makeBeginRequest()
       await other.withdraw(request)
       expect(await records.begin(request)).toEqual({ is: 'ended' })
       expect(await records.inspect(request.key)).toBe(null)
-      expect(await ran(records, makeBeginRequest())).toMatchObject({ attempt: 1 })
+      expect(await beginOrThrow(records, makeBeginRequest())).toMatchObject({ attempt: 1 })
     },
   },
   {
     id: 'withdrawal-spares-others',
-    about: 'the withdrawal of a claim that was refused leaves the run of another and a result alone',
+    title: 'the withdrawal of a claim that was refused leaves the run of another and a result alone',
     async run({ records }) {
       const request = makeBeginRequest()
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await records.withdraw(makeBeginRequest())
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
       await records.finish(request, DONE, KEPT_MS)
@@ -375,41 +375,41 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'kept-for-its-retention',
-    about: 'a result is kept for its retention, and the key is new after it, with a bigger token',
+    title: 'a result is kept for its retention, and the key is new after it, with a bigger token',
     async run({ records, passMs, unitMs }) {
       const request = makeBeginRequest({ retentionMs: 4 * unitMs })
-      const { token } = await ran(records, request)
+      const { token } = await beginOrThrow(records, request)
       await records.finish(request, DONE, 4 * unitMs)
       expect(await records.begin(makeBeginRequest({ fingerprint: 'h1-a' }))).toMatchObject({ is: 'done' })
       await passMs(5 * unitMs)
-      const next = await ran(records, makeBeginRequest({ fingerprint: 'h1-later' }))
+      const next = await beginOrThrow(records, makeBeginRequest({ fingerprint: 'h1-later' }))
       expect(next).toMatchObject({ attempt: 1, afterUnknown: false })
       expect(next.token).toBeGreaterThan(token)
     },
   },
   {
     id: 'unknown-is-kept',
-    about: 'an unknown outcome is kept for the retention, counted from the end of its ttl',
+    title: 'an unknown outcome is kept for the retention, counted from the end of its ttl',
     async run({ records, passMs, unitMs }) {
-      await ran(records, makeBeginRequest({ ttlMs: unitMs, retentionMs: 5 * unitMs }))
+      await beginOrThrow(records, makeBeginRequest({ ttlMs: unitMs, retentionMs: 5 * unitMs }))
       await passMs(2 * unitMs)
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
       await passMs(5 * unitMs)
-      await ran(records, makeBeginRequest())
+      await beginOrThrow(records, makeBeginRequest())
     },
   },
   {
     id: 'inspect',
-    about: 'inspect shows state, holder, attempt and end, and changes nothing',
+    title: 'inspect shows state, holder, attempt and end, and changes nothing',
     async run({ records, passMs, unitMs }) {
       const { key } = makeBeginRequest()
       expect(await records.inspect(key)).toBe(null)
       const request = makeBeginRequest({ ttlMs: unitMs })
-      const { token } = await ran(records, request)
+      const { token } = await beginOrThrow(records, request)
       await passMs(2 * unitMs)
       expect(await records.inspect(key)).toMatchObject({ key, state: 'unknown', token, attempt: 1, end: null })
       const next = makeBeginRequest({ takeOver: true, holder: 'web-2' })
-      await ran(records, next)
+      await beginOrThrow(records, next)
       const running = await records.inspect(key)
       expect(running).toMatchObject({ state: 'running', holder: 'web-2', attempt: 2, fingerprint: 'h1-a' })
       expect(running?.remainingMs).toBeLessThanOrEqual(LONG_MS)
@@ -418,14 +418,14 @@ export const recordCases: readonly RecordCase[] = [
       expect(done).toMatchObject({ state: 'done', end: DONE })
       expect(done?.remainingMs).toBeGreaterThan(KEPT_MS / 2)
       const freed = makeBeginRequest({ key: 'freed' })
-      await ran(records, freed)
+      await beginOrThrow(records, freed)
       await records.finish(freed, { is: 'forgotten' }, KEPT_MS)
       expect(await records.inspect('freed')).toMatchObject({ state: 'free', attempt: 1, end: null })
     },
   },
   {
     id: 'prune',
-    about: 'pruning forgets what is past its retention, and nothing else',
+    title: 'pruning forgets what is past its retention, and nothing else',
     async run({ records, other, passMs, unitMs, prunesItself }) {
       for (const [key, retentionMs] of [
         ['kept', KEPT_MS],
@@ -433,7 +433,7 @@ export const recordCases: readonly RecordCase[] = [
         ['gone-2', unitMs],
       ] as const) {
         const request = makeBeginRequest({ key, retentionMs })
-        await ran(other, request)
+        await beginOrThrow(other, request)
         await other.finish(request, DONE, retentionMs)
       }
       // The first write starts a pass in the background, which must not delete the records that are counted below.
@@ -447,11 +447,11 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'ten-year-retention',
-    about: 'the longest retention neither overflows nor fails',
+    title: 'the longest retention neither overflows nor fails',
     async run({ records }) {
       const longest = 10 * 366 * 86_400_000
       const request = makeBeginRequest({ ttlMs: longest, retentionMs: longest })
-      await ran(records, request)
+      await beginOrThrow(records, request)
       expect(await records.extend(request, longest, longest)).toBe('extended')
       expect(await records.finish(request, DONE, longest)).toBe('recorded')
       expect((await records.inspect(request.key))?.remainingMs).toBeGreaterThan(longest / 2)
@@ -459,12 +459,12 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'tokens-rise-through-pruning',
-    about: 'the token of a key rises also when its record was pruned',
+    title: 'the token of a key rises also when its record was pruned',
     async run({ records, passMs }) {
       let last = 0
       for (let i = 0; i < 5; i++) {
         const request = makeBeginRequest({ retentionMs: 1 })
-        const { token } = await ran(records, request)
+        const { token } = await beginOrThrow(records, request)
         expect(token).toBeGreaterThan(last)
         last = token
         await records.finish(request, DONE, 1)

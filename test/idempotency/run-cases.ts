@@ -3,9 +3,9 @@ import { describe, it } from 'vitest'
 import { type RecordsTarget, recordCases } from './record-cases.js'
 
 /** The cases use the same keys, so each target needs data of its own. */
-export function runRecordCases(name: string, create: () => Promise<RecordsTarget> | RecordsTarget): void {
+export function defineRecordTests(name: string, create: () => Promise<RecordsTarget> | RecordsTarget): void {
   describe(`records: ${name}`, () => {
-    for (const { id, about, run } of recordCases) {
+    for (const { id, title: about, run } of recordCases) {
       it(`${id}: ${about}`, async () => {
         const target = await create()
         try {

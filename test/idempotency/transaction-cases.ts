@@ -15,14 +15,14 @@ export interface TransactionTarget<Transaction> {
   /** Runs the body in a transaction of the application; rolls back when it throws. */
   transaction<T>(body: (tx: Transaction) => Promise<T>): Promise<T>
   /** Takes 100 from the balance, which is 1000 at first. */
-  effect(tx: Transaction): Promise<void>
-  balance(): Promise<number>
+  debit(tx: Transaction): Promise<void>
+  readBalance(): Promise<number>
   /** What is no transaction. */
-  readonly outside: unknown
+  readonly nonTransaction: unknown
   close(): Promise<void>
 }
 
-export function runTransactionCases<Transaction>(
+export function defineOnceInTransactionTests<Transaction>(
   name: string,
   create: () => Promise<TransactionTarget<Transaction>>,
 ): void {
@@ -42,13 +42,13 @@ export function runTransactionCases<Transaction>(
     })
     const fresh = async () => {
       keys++
-      before = await target.balance()
+      before = await target.readBalance()
     }
-    const spent = async () => before - (await target.balance())
+    const spent = async () => before - (await target.readBalance())
     const pay = (more: object = {}, after?: () => unknown) =>
       target.transaction((tx) =>
         onceInTransaction(tx, target.records, options(more), async () => {
-          await target.effect(tx)
+          await target.debit(tx)
           return (after === undefined ? { paid: 100 } : await after()) as object
         }),
       )
@@ -129,7 +129,9 @@ export function runTransactionCases<Transaction>(
     it('outside a transaction nothing is run', async () => {
       await fresh()
       const work = () => Promise.reject(new Error('must not run'))
-      await expect(onceInTransaction(target.outside as never, target.records, options(), work)).rejects.toMatchObject({
+      await expect(
+        onceInTransaction(target.nonTransaction as never, target.records, options(), work),
+      ).rejects.toMatchObject({
         code: 'INVALID_ARGUMENT',
         option: 'tx',
       })

@@ -1,11 +1,11 @@
 // A server lets many repeated requests wait during its life, so a finished wait must leave nothing behind.
 import { expect, it } from 'vitest'
 import { collectGarbage } from '../http/garbage.js'
-import { createOnceFixture, held } from './world.js'
+import { createOnceFixture, createPendingWork } from './fixture.js'
 
 it('a call that has waited for another run does not keep its signal in memory', async () => {
   const { clock, run } = createOnceFixture()
-  const payment = held<string>()
+  const payment = createPendingWork<string>()
   const repeat = async ({ signal } = new AbortController()) => {
     await run(payment.work, { signal, waitMs: 1_000 })
     return new WeakRef(signal)

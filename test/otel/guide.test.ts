@@ -7,7 +7,7 @@ import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { docExamples } from '../../scripts/examples/found.js'
-import { createWorkspace, type Running } from '../cli/harness.js'
+import { createWorkspace, type RunningProcess } from '../cli/harness.js'
 import { ROOT } from '../runner/projects.js'
 import { freePort } from '../servers/ports.js'
 import { waitUntil } from '../servers/waiting.js'
@@ -39,7 +39,7 @@ describe.each([
   { major: 2, modules: 'node_modules' },
   { major: 3, modules: 'test/clients/latest/node_modules' },
 ])("the guide's Prometheus program with OpenTelemetry SDK $major", ({ modules }) => {
-  async function startApplication(port: number, host?: string): Promise<Running> {
+  async function startApplication(port: number, host?: string): Promise<RunningProcess> {
     const { file, spawn, env } = createWorkspace()
     mkdirSync(file('node_modules'))
     symlinkSync(ROOT, file('node_modules/holdfast'))
@@ -77,7 +77,7 @@ describe.each([
 
     application.endInput()
 
-    expect(await application.ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await application.exited).toMatchObject({ code: 0, stderr: '' })
   })
 
   it('logs a port that is taken, and does not crash the application', async () => {
@@ -89,7 +89,7 @@ describe.each([
     const application = await startApplication(port)
     application.endInput()
 
-    const { code, stderr } = await application.ended
+    const { code, stderr } = await application.exited
     expect(stderr).toMatch(new RegExp(`EADDRINUSE.*:${port}`))
     expect(code).toBe(0)
   })

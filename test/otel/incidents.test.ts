@@ -26,7 +26,7 @@ import { createUi } from '../../src/ui/index.js'
 import { RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { Cluster, type Node, untilAborted } from '../tasks/cluster.js'
-import { firing } from './promtool.js'
+import { findFiringAlerts } from './promtool.js'
 
 // The command gets the simulated store instead of opening a URL.
 vi.mock('../../src/cli/connect.js', async (original) => ({ ...(await original<object>()), connectAs: vi.fn() }))
@@ -101,7 +101,7 @@ class Fleet extends Cluster {
       `${Array.from(values, (v) => v ?? '_').join(' ')} stale`,
     ])
     const minutes = Math.floor(((this.#scrapes - 1) * SCRAPE_MS) / MINUTE)
-    const fired = firing(Object.fromEntries(series), minutes, {
+    const fired = findFiringAlerts(Object.fromEntries(series), minutes, {
       sinceMinutes: isEver ? minutes : 0,
       interval: `${SCRAPE_MS}ms`,
     })
@@ -113,8 +113,8 @@ class Fleet extends Cluster {
     const ui = createUi({ leases: this.start().leases })
     const ask = async () => (await ui.fetch(new Request('http://localhost/?data=list'))).json()
     for (const endMs = this.clock.monoMs() + ms; this.clock.monoMs() < endMs; await this.advance(2_000))
-      await this.finish(ask())
-    return namesOf(await this.finish(ask()))
+      await this.advanceUntilSettled(ask())
+    return namesOf(await this.advanceUntilSettled(ask()))
   }
 
   async check(): Promise<{ problems: string[]; exitCode: unknown }> {
@@ -124,7 +124,7 @@ class Fleet extends Cluster {
     addCheck(program)
     const write = vi.spyOn(process.stdout, 'write').mockReturnValue(true)
     try {
-      await this.finish(program.parseAsync(['check', '--json'], { from: 'user' }))
+      await this.advanceUntilSettled(program.parseAsync(['check', '--json'], { from: 'user' }))
       return { problems: namesOf(JSON.parse(String(write.mock.lastCall?.[0]))), exitCode: process.exitCode ?? 0 }
     } finally {
       write.mockRestore()
@@ -157,7 +157,7 @@ const restart = (when: Schedule, options: ScheduleOptions, gapMs: number) => asy
   const launch = () => fleet.launch((leases) => leases.schedule('billing', when, options, () => {}))
   const worker = launch()
   await fleet.pass(2)
-  await fleet.finish(worker.leases.close())
+  await fleet.advanceUntilSettled(worker.leases.close())
   await fleet.advance(gapMs)
   launch()
   await fleet.pass(8)
@@ -205,7 +205,7 @@ const INCIDENTS: Incident[] = [
         scheduleEach(each, 'sync', { list, limit: 3 }, ({ id }) => id === 119 && failing()),
       )
       await fleet.pass(0.5)
-      await fleet.finish((leases as OperatorClient).pause('sync:0'))
+      await fleet.advanceUntilSettled((leases as OperatorClient).pause('sync:0'))
       await fleet.pass(8)
       expect(fleet.valuesOf('holdfast_schedule_paused')).toEqual({ sync: '0' })
       expect(fleet.valuesOf('holdfast_task_active')).toEqual({ sync: '120' })
@@ -245,7 +245,7 @@ const INCIDENTS: Incident[] = [
         scheduleEach(leases, 'sync', { list: () => [{ id: 1, cron: '* * * * *' }] }, () => {}),
       )
       await fleet.pass(2)
-      await fleet.finish(old.leases.close())
+      await fleet.advanceUntilSettled(old.leases.close())
       fleet.launch((leases) => scheduleEach(leases, 'sync', { list: failing }, () => {}))
       await fleet.pass(7)
     },
@@ -269,7 +269,7 @@ const INCIDENTS: Incident[] = [
         fleet.launch((leases) => scheduleEach(leases, 'sync', { list: () => [{ id: 1, cron }] }, () => {}))
       const old = launch('at noon')
       await fleet.pass(1)
-      await fleet.finish(old.leases.close())
+      await fleet.advanceUntilSettled(old.leases.close())
       launch('@daily')
       await fleet.pass(7)
     },
@@ -290,7 +290,7 @@ const INCIDENTS: Incident[] = [
       expect(fleet.valuesOf('holdfast_schedule_permit_skips_total')).toEqual({ sync: String(length) })
       expect(fleet.valuesOf('holdfast_schedule_skips_total', 'too-late')).toEqual({ sync: String(length) })
       // An entry whose next time passes during its own run shows as missed until that run ends.
-      await fleet.until(() => fleet.time.nowMs % (2 * MINUTE) < MINUTE)
+      await fleet.advanceUntil(() => fleet.time.nowMs % (2 * MINUTE) < MINUTE)
     },
     problems: [],
     alerts: ['HoldfastRunMissed sync'],
@@ -306,7 +306,7 @@ const INCIDENTS: Incident[] = [
     async play(fleet) {
       const worker = fleet.launch(everyTask)
       await fleet.pass(2)
-      await fleet.finish(worker.leases.close())
+      await fleet.advanceUntilSettled(worker.leases.close())
       await fleet.pass(7, false)
     },
     problems: ['No leader mailer', 'No owner orders', 'Run missed billing'],
@@ -320,7 +320,7 @@ const INCIDENTS: Incident[] = [
       for (let starts = 0; starts < 14; starts++) {
         const worker = fleet.launch(work)
         await fleet.pass(2)
-        await fleet.finish(worker.leases.close())
+        await fleet.advanceUntilSettled(worker.leases.close())
       }
     },
     problems: ['Run failed export'],
@@ -332,10 +332,10 @@ const INCIDENTS: Incident[] = [
       const worker = fleet.launch((leases) => leases.schedule('billing', MINUTE, () => {}))
       const operator = fleet.start().leases as OperatorClient
       await fleet.pass(1)
-      await fleet.finish(operator.pause('billing'))
+      await fleet.advanceUntilSettled(operator.pause('billing'))
       await fleet.pass(3)
-      await fleet.finish(worker.leases.close())
-      await fleet.finish(operator.resume('billing'))
+      await fleet.advanceUntilSettled(worker.leases.close())
+      await fleet.advanceUntilSettled(operator.resume('billing'))
       await fleet.pass(7, false)
     },
     problems: ['Run missed billing'],
@@ -360,7 +360,7 @@ const INCIDENTS: Incident[] = [
       const launch = () => fleet.launch((leases) => leases.schedule('billing', 10_000, () => {}))
       const worker = launch()
       await fleet.pass(2)
-      await fleet.finish(worker.leases.close())
+      await fleet.advanceUntilSettled(worker.leases.close())
       await fleet.pass(3, false)
       launch()
       await fleet.pass(8)
@@ -460,7 +460,7 @@ const INCIDENTS: Incident[] = [
       await fleet.pass(1)
       for (const node of old) {
         fleet.launch(everyTask)
-        await fleet.finish(node.leases.close())
+        await fleet.advanceUntilSettled(node.leases.close())
         await fleet.pass(0.5)
       }
       await fleet.pass(6)

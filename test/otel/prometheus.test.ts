@@ -2,9 +2,9 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
-import { bundled } from '../bundled.js'
+import { bundleProgram } from '../bundle-program.js'
 import { createWorkspace } from '../cli/harness.js'
-import { serverFolder } from '../servers/folders.js'
+import { createServerFolder } from '../servers/folders.js'
 import { freePort } from '../servers/ports.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { programPath } from '../servers/programs.js'
@@ -28,7 +28,7 @@ type Query = (expression: string) => Promise<{ metric: Record<string, string>; v
 
 /** Two jobs read the same processes. The job `collector` adds units to names, as the OpenTelemetry Collector does. */
 async function startPrometheus(ports: readonly number[]): Promise<Query> {
-  const [folder, port] = [serverFolder('prometheus'), await freePort()]
+  const [folder, port] = [createServerFolder('prometheus'), await freePort()]
   const rules = shipped('alerts.yaml')
     .replaceAll(':1m]', ':1s]')
     .replaceAll(/(\[|offset )\d+[mhd]/g, (_, before) => `${before}30s`)
@@ -71,7 +71,7 @@ it('a healthy run fires no alert, each staged problem fires its own, and every p
   const [redis, postgres] = await Promise.all([RedisServer.start(), PostgresServer.start()])
   onTestFinished(() => redis.stop().then(() => postgres.stop()))
   const at = createWorkspace()
-  const program = await bundled(new URL('programs/service.ts', import.meta.url))
+  const program = await bundleProgram(new URL('programs/service.ts', import.meta.url))
   const services = await Promise.all(
     ['hung', 'caller', 'candidate', 'busy', 'cache'].map(async (role) => {
       const port = await freePort()

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { programPath } from '../servers/programs.js'
 
-export const RULES: string = fileURLToPath(new URL('../../monitoring/alerts.yaml', import.meta.url))
+export const ALERT_RULES_PATH: string = fileURLToPath(new URL('../../monitoring/alerts.yaml', import.meta.url))
 
 /** The values of each series, in the notation of `promtool`. */
 export type Series = Record<string, string>
@@ -15,7 +15,7 @@ export type Series = Record<string, string>
  * Returns the labels of the alerts that fire at `minute` or in the `sinceMinutes` before it. `promtool` prints a result
  * only if it differs from the expected one, so this function expects none.
  */
-export function firing(
+export function findFiringAlerts(
   series: Series,
   minute: number,
   { sinceMinutes = 0, interval = '1m' } = {},
@@ -30,7 +30,7 @@ export function firing(
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-rules-'))
   try {
     const file = join(folder, 'test.yaml')
-    writeFileSync(file, JSON.stringify({ rule_files: [RULES], tests: [test] }))
+    writeFileSync(file, JSON.stringify({ rule_files: [ALERT_RULES_PATH], tests: [test] }))
     const { status, stdout, stderr } = spawnSync(programPath('promtool'), ['test', 'rules', file], { encoding: 'utf8' })
     const found = Array.from((stdout + stderr).matchAll(/\{[^{}]*alertname=[^{}]*\}/g), ([labels]) =>
       Object.fromEntries(Array.from(labels.matchAll(/(\w+)="([^"]*)"/g), ([, name, value]) => [name, value])),

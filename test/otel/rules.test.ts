@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { PROBLEM_NAMES } from '../../src/tasks/health/problem-names.js'
-import { firing, RULES, type Series } from './promtool.js'
+import { ALERT_RULES_PATH, findFiringAlerts, type Series } from './promtool.js'
 
 const problem = (name: string): string => `task_problem{holdfast_problem="${name}"`
 
@@ -105,7 +105,9 @@ it.each([
         values,
       ]),
     )
-    const fired = firing(Object.fromEntries(series), minute).map((alert) => `${alert[label]}: ${alert.alertname}`)
+    const fired = findFiringAlerts(Object.fromEntries(series), minute).map(
+      (alert) => `${alert[label]}: ${alert.alertname}`,
+    )
     const expected = cases.flatMap(([situation, , fires]) => (fires ? [`${situation}: Holdfast${fires}`] : []))
     expect(fired.sort()).toEqual(expected.sort())
   }
@@ -113,7 +115,7 @@ it.each([
 
 it('every problem has an alert, and every alert links to its section of the guide', () => {
   const guide = readFileSync(new URL('../../docs/guides/operations.md', import.meta.url), 'utf8')
-  const rules = readFileSync(RULES, 'utf8')
+  const rules = readFileSync(ALERT_RULES_PATH, 'utf8')
   const alerts = Array.from(rules.matchAll(/summary: "([^:"]+).*\n +runbook: docs\/guides\/operations.md#(.*)/g))
   expect(alerts).toHaveLength(rules.split('- alert:').length - 1)
   expect(alerts.map(([, name]) => name)).toEqual(expect.arrayContaining([...PROBLEM_NAMES]))

@@ -12,7 +12,7 @@ export const COMPILE_CACHE: string = join(ROOT, '.cache/compiled')
  * The variables for a child process that runs this same Node. The Node of conda-forge is built without a startup
  * snapshot, and so needs three times as long to start. It gets the snapshot of an empty program.
  */
-export function fastStart(): NodeJS.ProcessEnv {
+export function fastStartEnv(): NodeJS.ProcessEnv {
   const hasSnapshot = (process.config.variables as { node_use_node_snapshot?: boolean }).node_use_node_snapshot
   return { NODE_COMPILE_CACHE: COMPILE_CACHE, ...(!hasSnapshot && { NODE_OPTIONS: `--snapshot-blob="${snapshot()}"` }) }
 }

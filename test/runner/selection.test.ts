@@ -1,7 +1,7 @@
 // A word selects all tests of its engine, feature or folder, and none that only has its letters in its name.
 import { expect, it } from 'vitest'
 import { testFiles } from './projects.js'
-import { select } from './selection.js'
+import { selectTestFiles } from './selection.js'
 
 it.each([
   ['postgres', 'test/stores/postgres/driver/failure.test.ts', 'test/stores/redis/leases/store.test.ts'],
@@ -20,16 +20,16 @@ it.each([
   ['test/core/fifo.test.ts', 'test/core/fifo.test.ts', 'test/core/clock.test.ts'],
   ['handover', 'test/client/local-handover.test.ts', 'test/client/local-queue.test.ts'],
 ])('the word %s selects %s, and not %s', (word, selected, other) => {
-  const files = select(word)
+  const files = selectTestFiles(word)
   expect(files).toContain(selected)
   expect(files).not.toContain(other)
 })
 
 it('the word schedule selects every test of tasks, except those of elections and partitions alone', () => {
   const ofSchedules = testFiles().filter((file) => /^test\/tasks\/(?!election|partitions)/.test(file))
-  expect(select('schedule')).toEqual(expect.arrayContaining(ofSchedules))
+  expect(selectTestFiles('schedule')).toEqual(expect.arrayContaining(ofSchedules))
 })
 
 it('a part of a word selects nothing', () => {
-  expect(select('sched')).toEqual([])
+  expect(selectTestFiles('sched')).toEqual([])
 })

@@ -54,7 +54,7 @@ const TOOLS = /^test\/(servers|runner)\//
 const delimited = (path: string): string => `/${path.replaceAll(/[.-]/g, '/')}/`
 
 /** Returns the test files of an engine, a feature, a path or a word of a path. */
-export function select(word: string): string[] {
+export function selectTestFiles(word: string): string[] {
   const name = SYNONYMS.get(word) ?? word
   const { code, path } = SUBJECTS[name] ?? {}
   const words = delimited(relative(ROOT, resolve(ROOT, name)))

@@ -1,6 +1,6 @@
 // Skips a test, suite or file that has failed because the machine lacks a requirement. With CI set, it stays a failure.
 import { type RunnerTask, type RunnerTestSuite, TestRunner } from 'vitest'
-import { missingIn, type Requirement } from '../servers/programs.js'
+import { parseMissingRequirement, type Requirement } from '../servers/programs.js'
 
 declare module 'vitest' {
   interface TaskMeta {
@@ -45,7 +45,7 @@ function runExitHandlers(): void {
 
 /** The task's other errors are dropped too: they come from hooks that clean up a server which has never started. */
 function skipIfMissing(task: RunnerTask): void {
-  const missing = task.result?.errors?.map(({ message }) => missingIn(String(message))).find(Boolean)
+  const missing = task.result?.errors?.map(({ message }) => parseMissingRequirement(String(message))).find(Boolean)
   if (missing === undefined) return
   task.meta.missing = missing
   if (process.env.CI) return

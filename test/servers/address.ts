@@ -5,28 +5,28 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 const HOST = '127.0.0.1'
 
 /** A connection whose requests are held back. */
-export interface Stalled {
+export interface StalledConnection {
   /** Whether the client has closed the connection. */
   readonly isClosed: boolean
   /** Delivers the requests after all. */
   resume(): void
 }
 
-export class Address {
+export class ServerProxy {
   #target: number
   readonly #listener = createServer({ allowHalfOpen: true, noDelay: true }, (client) => this.#accept(client))
   /** The other end of each socket that still forwards its data. */
   readonly #peers = new Map<Socket, Socket>()
   readonly #sockets = new Set<Socket>()
-  #trap: { readonly request: RegExp; spring(stalled: Stalled): void } | undefined
+  #trap: { readonly request: RegExp; spring(stalled: StalledConnection): void } | undefined
   readonly #heldBack = new Map<Socket, Buffer[]>()
 
   private constructor(target: number) {
     this.#target = target
   }
 
-  static async of(server: { readonly port: number }): Promise<Address> {
-    const address = new Address(server.port)
+  static async start(server: { readonly port: number }): Promise<ServerProxy> {
+    const address = new ServerProxy(server.port)
     await once(address.#listener.listen(0, HOST), 'listening')
     return address
   }
@@ -46,14 +46,14 @@ export class Address {
   }
 
   /** Resolves when a client sends such a request. Its connection delivers no request from then on. */
-  stallAt(request: RegExp): Promise<Stalled> {
+  stallAt(request: RegExp): Promise<StalledConnection> {
     return new Promise((spring) => {
       this.#trap = { request, spring }
     })
   }
 
   /** Closes the half-open connections, as the operating system does after many minutes. */
-  closeSilent(): void {
+  closeHalfOpen(): void {
     for (const socket of this.#sockets) if (!this.#peers.has(socket)) socket.destroy()
   }
 

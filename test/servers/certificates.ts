@@ -11,7 +11,7 @@ import { programPath } from './programs.js'
 const openssl = (...args: string[]) => execFileSync(programPath('openssl'), args, { stdio: 'ignore' })
 const KEY = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes']
 
-export class Authority {
+export class CertificateAuthority {
   readonly #folder = mkdtempSync(join(tmpdir(), 'holdfast-tls-'))
   readonly #agents: Agent[] = []
 
@@ -57,7 +57,7 @@ export class Authority {
   }
 
   /** What etcd is started with, so that it serves TLS alone and demands certificates of its clients. */
-  demandedBy(server: string): string[] {
+  etcdTlsArgs(server: string): string[] {
     const own = ['--cert-file', this.file(`${server}.pem`), '--key-file', this.file(`${server}.key`)]
     return [...own, '--client-cert-auth', '--trusted-ca-file', this.file('ca.pem')]
   }

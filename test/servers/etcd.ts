@@ -4,8 +4,8 @@ import { execFile } from 'node:child_process'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import type { EtcdFetch } from '../../src/stores/etcd/index.js'
-import { PeerNetwork } from '../stores/etcd/leases/peers.js'
-import { serverFolder } from './folders.js'
+import { PeerNetwork } from '../stores/etcd/leases/peer-network.js'
+import { createServerFolder } from './folders.js'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
@@ -26,7 +26,7 @@ interface Member {
 }
 
 /** For a server that takes nothing but TLS: what it is started with, and how a client reaches it. */
-export interface Secure {
+export interface EtcdTlsOptions {
   readonly args: readonly string[]
   readonly fetch: EtcdFetch
 }
@@ -35,14 +35,14 @@ export interface Secure {
 export class EtcdServer {
   readonly port: number
   readonly folder: string
-  readonly #secure: Secure | undefined
+  readonly #secure: EtcdTlsOptions | undefined
   readonly #process: ServerProcess
 
   constructor(
     { name, port, peerPort, dialedAt = peerPort, folder }: Member,
     cluster: string,
     more: readonly string[],
-    secure?: Secure,
+    secure?: EtcdTlsOptions,
   ) {
     this.port = port
     this.folder = folder
@@ -59,7 +59,7 @@ export class EtcdServer {
   }
 
   /** By default nothing waits for the disk. */
-  static async start(more: readonly string[] = ['--unsafe-no-fsync'], secure?: Secure): Promise<EtcdServer> {
+  static async start(more: readonly string[] = ['--unsafe-no-fsync'], secure?: EtcdTlsOptions): Promise<EtcdServer> {
     const [member] = await members(1)
     if (member === undefined) throw new Error('no member')
     const server = new EtcdServer(member, `${member.name}=http://${HOST}:${member.peerPort}`, more, secure)
@@ -75,8 +75,8 @@ export class EtcdServer {
     this.#process.launch()
   }
 
-  async healthy(): Promise<void> {
-    await this.#process.ready(async () => {
+  async waitUntilHealthy(): Promise<void> {
+    await this.#process.waitUntilReady(async () => {
       try {
         const signal = AbortSignal.timeout(2_000)
         if (this.#secure === undefined) return (await fetch(`${this.url}/health`, { signal })).status === 200
@@ -91,15 +91,15 @@ export class EtcdServer {
   }
 
   /** What the members call it, as hexadecimal digits. */
-  async id(): Promise<string> {
-    const { header } = await post(this.url, '/v3/maintenance/status', {})
+  async readMemberId(): Promise<string> {
+    const { header } = await postToGateway(this.url, '/v3/maintenance/status', {})
     return BigInt((header as { member_id: string }).member_id).toString(16)
   }
 
   /** Starts it, again with what is on its disk. */
   async start(): Promise<void> {
     this.launch()
-    await this.healthy()
+    await this.waitUntilHealthy()
   }
 
   /** It keeps its connections, and answers nothing until `thaw`. */
@@ -146,13 +146,13 @@ export class EtcdCluster {
     const cluster = all.map(({ name, dialedAt }) => `${name}=http://${HOST}:${dialedAt}`).join(',')
     const nodes = all.map((member) => new EtcdServer(member, cluster, ['--unsafe-no-fsync']))
     for (const node of nodes) node.launch()
-    await Promise.all(nodes.map((node) => node.healthy()))
-    network?.knows(await Promise.all(nodes.map((node) => node.id())))
+    await Promise.all(nodes.map((node) => node.waitUntilHealthy()))
+    network?.setMemberIds(await Promise.all(nodes.map((node) => node.readMemberId())))
     return new EtcdCluster(nodes, network)
   }
 
   /** Isolates these members from their peers; clients still reach them. The cluster must be `cuttable`. */
-  cutOff(...nodes: readonly EtcdServer[]): void {
+  isolate(...nodes: readonly EtcdServer[]): void {
     this.#network?.cutOff(...nodes.map((node) => this.nodes.indexOf(node)))
   }
 
@@ -165,12 +165,12 @@ export class EtcdCluster {
   }
 
   /** The member that leads now, as those that answer see it. */
-  async leader(): Promise<EtcdServer> {
+  async waitForLeader(): Promise<EtcdServer> {
     return await waitUntil(
       'a leader',
       async () => {
         for (const node of this.nodes) {
-          const status = await post(node.url, '/v3/maintenance/status', {}).catch(() => undefined)
+          const status = await postToGateway(node.url, '/v3/maintenance/status', {}).catch(() => undefined)
           if (status?.leader === undefined) continue
           if (status.leader === (status.header as { member_id?: string } | undefined)?.member_id) return node
         }
@@ -189,17 +189,17 @@ export class EtcdCluster {
 async function members(count: number): Promise<Member[]> {
   const made: Member[] = []
   for (let i = 0; i < count; i++) {
-    const folder = serverFolder('etcd')
+    const folder = createServerFolder('etcd')
     made.push({ name: `n${i}`, port: await freePort(), peerPort: await freePort(), folder })
   }
   return made
 }
 
 /** A timeout for `post` that outlasts a stall. The default is short, for servers that a test has frozen. */
-export const PATIENT_MS = 60_000
+export const LONG_TIMEOUT_MS = 60_000
 
 /** One request to a gateway, as a person with curl would send it. */
-export async function post(
+export async function postToGateway(
   url: string,
   path: string,
   body: unknown,
@@ -223,7 +223,7 @@ export async function etcdctl(url: string, ...command: string[]): Promise<string
  * Switches authentication on. The user `app`, password `p`, has rights for what is under `holdfast/`. `tls`: flags of
  * etcdctl.
  */
-export async function enableUsers(url: string, ...tls: string[]): Promise<void> {
+export async function enableAuth(url: string, ...tls: string[]): Promise<void> {
   const ctl = (...command: string[]) => etcdctl(url, ...tls, ...command)
   await ctl('user', 'add', 'root:r')
   await ctl('user', 'grant-role', 'root', 'root').catch(async () => {
@@ -238,14 +238,14 @@ export async function enableUsers(url: string, ...tls: string[]): Promise<void> 
 }
 
 /** The same. Gives the headers with which root sends requests. */
-export async function askForUsers(url: string): Promise<{ readonly authorization: string }> {
-  await enableUsers(url)
-  const { token } = await post(url, '/v3/auth/authenticate', { name: 'root', password: 'r' })
+export async function enableAuthAndLogIn(url: string): Promise<{ readonly authorization: string }> {
+  await enableAuth(url)
+  const { token } = await postToGateway(url, '/v3/auth/authenticate', { name: 'root', password: 'r' })
   return { authorization: String(token) }
 }
 
 /** All tokens of the user are void from now on; its password is what it was. */
-export async function voidTokens(url: string, headers: { readonly authorization: string }): Promise<void> {
+export async function invalidateAuthTokens(url: string, headers: { readonly authorization: string }): Promise<void> {
   const body = JSON.stringify({ name: 'app', password: 'p' })
   await fetch(`${url}/v3/auth/user/changepw`, { method: 'POST', headers, body })
 }

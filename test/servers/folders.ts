@@ -45,7 +45,7 @@ process.once('exit', () => {
 })
 
 /** Creates a folder for one server. It is removed at exit at the latest. */
-export function serverFolder(name: string, owner?: User): string {
+export function createServerFolder(name: string, owner?: User): string {
   const folder = mkdtempSync(join(parentFolder(), `holdfast-${name}-`))
   folders.add(folder)
   if (owner !== undefined) chownSync(folder, owner.uid, owner.gid)
@@ -80,7 +80,7 @@ export interface Template {
 }
 
 /** Fills the folder `data` from a template in `.cache`. Only the first server of a checkout creates its data. */
-export async function fromTemplate(data: string, { program, key, owner, create }: Template): Promise<void> {
+export async function fillFromTemplate(data: string, { program, key, owner, create }: Template): Promise<void> {
   const { size, mtimeMs } = statSync(program)
   const hash = createHash('sha256').update(JSON.stringify([program, size, mtimeMs, process.getuid?.(), key]))
   const template = join(TEMPLATES, `${basename(program)}-${hash.digest('hex').slice(0, 12)}`)

@@ -9,7 +9,7 @@ const connectTo = (url: string): Socket => connect(Number(new URL(url).port), '1
  * Sends one HEAD request after another on one connection. The next request is always half sent, so the connection is
  * never idle. Resolves after the first response.
  */
-export async function keepAliveTraffic(url: string): Promise<{ lastResponse: Promise<string> }> {
+export async function startKeepAliveTraffic(url: string): Promise<{ lastResponse: Promise<string> }> {
   const head = `HEAD ${new URL(url).pathname} HTTP/1.1\r\nHost: shop\r\n`
   const socket = connectTo(url).on('error', () => {})
   let last = ''
@@ -23,7 +23,7 @@ export async function keepAliveTraffic(url: string): Promise<{ lastResponse: Pro
   return { lastResponse }
 }
 
-export async function untilNotListening(url: string): Promise<void> {
+export async function waitUntilNotListening(url: string): Promise<void> {
   await waitUntil('the server has stopped listening', () => {
     const socket = connectTo(url)
     return once(socket, 'connect')

@@ -2,7 +2,7 @@
 import { type KubernetesLease, kubernetesRole } from '../../src/stores/kubernetes/index.js'
 import { waitUntil } from './waiting.js'
 
-export interface AskOptions {
+export interface ApiRequestOptions {
   /** A string is sent as YAML. */
   readonly body?: object | string
   /** Default: the token of the cluster's administrator. */
@@ -10,7 +10,7 @@ export interface AskOptions {
 }
 
 interface KubernetesAdmin {
-  ask<Answer>(method: string, path: string, options?: AskOptions): Promise<Answer>
+  ask<Answer>(method: string, path: string, options?: ApiRequestOptions): Promise<Answer>
 }
 
 export type Verb = 'get' | 'create' | 'update' | 'list' | 'watch'
@@ -42,12 +42,12 @@ export class KubernetesNamespace {
   static async create(admin: KubernetesAdmin, name: string): Promise<KubernetesNamespace> {
     await admin.ask('POST', '/api/v1/namespaces', { body: { metadata: { name } } })
     const namespace = new KubernetesNamespace(admin, name)
-    namespace.token = (await namespace.account()).token
+    namespace.token = (await namespace.createAccount()).token
     return namespace
   }
 
   /** Creates a service account with the Role of the docs, or with these verbs in their place. */
-  async account(verbs?: readonly Verb[]): Promise<ServiceAccount> {
+  async createAccount(verbs?: readonly Verb[]): Promise<ServiceAccount> {
     const [admin, namespace, name] = [this.#admin, this.name, `app-${++this.#accounts}`]
     const accounts = `/api/v1/namespaces/${namespace}/serviceaccounts`
     const rbac = `/apis/${RBAC}/v1/namespaces/${namespace}`
@@ -70,7 +70,7 @@ export class KubernetesNamespace {
   }
 
   /** Returns the Lease, or undefined if there is none. */
-  async lease(name: string): Promise<KubernetesLease | undefined> {
+  async readLease(name: string): Promise<KubernetesLease | undefined> {
     try {
       return await this.#admin.ask('GET', `${this.#leases}/${name}`)
     } catch (error) {
@@ -79,7 +79,7 @@ export class KubernetesNamespace {
     }
   }
 
-  async leases(): Promise<KubernetesLease[]> {
+  async listLeases(): Promise<KubernetesLease[]> {
     return (await this.#admin.ask<{ items: KubernetesLease[] }>('GET', this.#leases)).items
   }
 

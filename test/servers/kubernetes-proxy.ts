@@ -11,7 +11,7 @@ import { freePort } from './ports.js'
 import { realSleep } from './waiting.js'
 
 /** A failure that the proxy reports as a Status object. */
-export interface Refusal {
+export interface ErrorStatus {
   readonly code: number
   readonly reason?: string
   readonly message?: string
@@ -25,11 +25,11 @@ export type Fault = { readonly verb: Verb; readonly times?: number } & (
   | { readonly is: 'hang' } // Forwarded, and never answered.
   | { readonly is: 'lost' } // Forwarded, and then the connection breaks.
   | { readonly is: 'slow'; readonly ms: number } // Forwarded, and the response is delayed.
-  | { readonly is: 'refuse'; readonly refusal: Refusal } // Not forwarded.
+  | { readonly is: 'refuse'; readonly refusal: ErrorStatus } // Not forwarded.
 )
 
 const LEASES = /^\/apis\/coordination\.k8s\.io\/v1\/namespaces\/[^/]+\/leases(?:\/([^/]+))?$/
-const TIMEOUT: Refusal = {
+const TIMEOUT: ErrorStatus = {
   code: 504,
   reason: 'Timeout',
   message: 'request did not complete within the allotted timeout',
@@ -46,9 +46,9 @@ export class KubernetesProxy implements KubernetesAddress {
   /** These tokens are corrupted in transit, so the server answers 401. It would cache a deleted account for 10 s. */
   readonly revokedTokens: Set<string> = new Set()
   /** The requests that `late` faults hold back. Each function sends one, and rejects if the server refuses it. */
-  readonly late: (() => Promise<void>)[] = []
+  readonly delayedRequests: (() => Promise<void>)[] = []
   /** While true, watches stay open and their events are dropped. */
-  silent = false
+  dropsWatchEvents = false
   /** The response to a GET that accepts the server's cache (`resourceVersion=0`), as if that cache lagged. */
   staleLease: object | undefined
   readonly #host: string
@@ -91,7 +91,7 @@ export class KubernetesProxy implements KubernetesAddress {
     return this.#watches.size
   }
 
-  fault(fault: Fault): void {
+  injectFault(fault: Fault): void {
     this.#faults.push({ fault, left: fault.times ?? 1 })
   }
 
@@ -141,7 +141,7 @@ export class KubernetesProxy implements KubernetesAddress {
     const fault = this.#takeFault(verb)
     if (fault?.is === 'refuse') return refuse(response, fault.refusal)
     if (fault?.is === 'late') {
-      this.late.push(async () => expectSuccess(await forward()))
+      this.delayedRequests.push(async () => expectSuccess(await forward()))
       return refuse(response, TIMEOUT)
     }
     if (verb === 'get' && this.staleLease !== undefined && url.searchParams.get('resourceVersion') === '0')
@@ -174,7 +174,7 @@ export class KubernetesProxy implements KubernetesAddress {
     })
     createInterface(answer)
       .on('line', (line) => {
-        if (!this.silent && !response.writableEnded) response.write(`${line}\n`)
+        if (!this.dropsWatchEvents && !response.writableEnded) response.write(`${line}\n`)
       })
       .on('close', () => response.end())
       .on('error', () => response.destroy())
@@ -207,11 +207,11 @@ async function expectSuccess(answer: IncomingMessage): Promise<void> {
   if ((answer.statusCode ?? 500) >= 300) throw new Error(body)
 }
 
-function statusOf({ code, reason = '', message = `refused with ${code}` }: Refusal): object {
+function statusOf({ code, reason = '', message = `refused with ${code}` }: ErrorStatus): object {
   return { kind: 'Status', apiVersion: 'v1', status: 'Failure', code, reason, message }
 }
 
-function refuse(response: ServerResponse, refusal: Refusal): void {
+function refuse(response: ServerResponse, refusal: ErrorStatus): void {
   if (refusal.retryAfterSeconds !== undefined) response.setHeader('retry-after', refusal.retryAfterSeconds)
   sendJson(response, refusal.code, statusOf(refusal))
 }

@@ -6,8 +6,8 @@ import { Agent, request } from 'node:https'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { EtcdServer } from './etcd.js'
-import { removeFolder, serverFolder } from './folders.js'
-import { type AskOptions, KubernetesNamespace } from './kubernetes-namespace.js'
+import { createServerFolder, removeFolder } from './folders.js'
+import { type ApiRequestOptions, KubernetesNamespace } from './kubernetes-namespace.js'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
@@ -33,7 +33,7 @@ export class KubernetesServer implements KubernetesAddress {
   readonly ca: string = this.certificate.cert
   readonly adminToken: string = randomUUID()
   readonly #etcd: EtcdServer
-  readonly #folder = serverFolder('kubernetes')
+  readonly #folder = createServerFolder('kubernetes')
   readonly #agent = new Agent({ keepAlive: true, ca: this.ca })
   readonly #process: ServerProcess
   #namespaces = 0
@@ -58,7 +58,11 @@ export class KubernetesServer implements KubernetesAddress {
   }
 
   /** Returns the parsed response. Rejects with the status as `code` if the server refuses. */
-  ask<Answer>(method: string, path: string, { body, token = this.adminToken }: AskOptions = {}): Promise<Answer> {
+  ask<Answer>(
+    method: string,
+    path: string,
+    { body, token = this.adminToken }: ApiRequestOptions = {},
+  ): Promise<Answer> {
     const isYaml = typeof body === 'string'
     const headers = { authorization: `Bearer ${token}`, 'content-type': `application/${isYaml ? 'yaml' : 'json'}` }
     return new Promise((resolve, reject) => {
@@ -120,7 +124,7 @@ export class KubernetesServer implements KubernetesAddress {
 
 /** Creates a certificate for 127.0.0.1 and ::1. */
 export function selfSigned(): Certificate {
-  const folder = serverFolder('tls')
+  const folder = createServerFolder('tls')
   const [key, cert] = [join(folder, 'key.pem'), join(folder, 'cert.pem')]
   try {
     const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-keyout', key]

@@ -2,7 +2,7 @@
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { type Document, MongoClient, type MongoClientOptions } from 'mongodb'
-import { serverFolder } from './folders.js'
+import { createServerFolder } from './folders.js'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
@@ -27,7 +27,7 @@ interface ReplicaSetOptions extends MongodbServerOptions {
 /** One `mongod` or `mongos`. */
 export class MongodbServer {
   readonly port: number
-  readonly folder = serverFolder('mongodb')
+  readonly folder = createServerFolder('mongodb')
   readonly #process: ServerProcess
 
   private constructor(port: number, { args = [] }: MongodbServerOptions, isRouter = false) {
@@ -43,7 +43,7 @@ export class MongodbServer {
   }
 
   /** A server without replication, and so without transactions. */
-  static async standalone(options: MongodbServerOptions = {}): Promise<MongodbServer> {
+  static async startStandalone(options: MongodbServerOptions = {}): Promise<MongodbServer> {
     const server = new MongodbServer(await freePort(), options)
     await server.start()
     return server
@@ -51,18 +51,18 @@ export class MongodbServer {
 
   /** A replica set of one member. */
   static async start(options: MongodbServerOptions = {}): Promise<MongodbServer> {
-    return (await MongodbServer.replicaSet([{}], options))[0] as MongodbServer
+    return (await MongodbServer.startReplicaSet([{}], options))[0] as MongodbServer
   }
 
   /** A replica set with one member for each entry of `members`, which holds that member's settings. */
-  static async replicaSet(
+  static async startReplicaSet(
     members: readonly Document[] = [{}, {}, {}],
     { args = [], electionTimeoutMs = 10_000, name = 'rs', ...options }: ReplicaSetOptions = {},
   ): Promise<MongodbServer[]> {
     const own = ['--replSet', name, '--oplogSize', '64', ...args]
-    const servers = await Promise.all(members.map(() => MongodbServer.standalone({ ...options, args: own })))
+    const servers = await Promise.all(members.map(() => MongodbServer.startStandalone({ ...options, args: own })))
     const [first] = servers as [MongodbServer]
-    await first.admin({
+    await first.adminCommand({
       replSetInitiate: {
         _id: name,
         members: servers.map(({ host }, _id) => ({ _id, host, ...members[_id] })),
@@ -72,20 +72,20 @@ export class MongodbServer {
     const isUp = ({ isWritablePrimary, secondary, arbiterOnly }: Document) =>
       isWritablePrimary || secondary || arbiterOnly
     for (const server of servers)
-      await waitUntil('a member', async () => isUp(await server.admin({ hello: 1 })), 60_000)
+      await waitUntil('a member', async () => isUp(await server.adminCommand({ hello: 1 })), 60_000)
     // Without this request, the first election starts only after the election timeout.
-    const hasPrimary = async () => (await first.admin({ hello: 1 })).primary
+    const hasPrimary = async () => (await first.adminCommand({ hello: 1 })).primary
     await waitUntil('an election', async () => (await hasPrimary()) ?? first.stepUp(), 60_000)
-    await primaryOf(servers)
+    await waitForPrimary(servers)
     return servers
   }
 
   /** A router, and a config server that is also the only shard. Needs MongoDB 8.0. */
-  static async sharded(): Promise<[router: MongodbServer, shard: MongodbServer]> {
+  static async startSharded(): Promise<[router: MongodbServer, shard: MongodbServer]> {
     const shard = await MongodbServer.start({ args: ['--configsvr'] })
     const router = new MongodbServer(await freePort(), { args: ['--configdb', `rs/${shard.host}`] }, true)
     await router.start()
-    await router.admin({ transitionFromDedicatedConfigServer: 1 })
+    await router.adminCommand({ transitionFromDedicatedConfigServer: 1 })
     return [router, shard]
   }
 
@@ -103,7 +103,7 @@ export class MongodbServer {
   }
 
   /** Runs a command on a connection of its own. */
-  async admin(command: Document): Promise<Document> {
+  async adminCommand(command: Document): Promise<Document> {
     const client = this.client({ serverSelectionTimeoutMS: 10_000, minHeartbeatFrequencyMS: 50 })
     try {
       return await client.db('admin').command(command)
@@ -114,12 +114,12 @@ export class MongodbServer {
 
   /** Starts an election, and returns whether this member has won it. */
   stepUp(): Promise<boolean> {
-    return this.admin({ replSetStepUp: 1 }).then(Boolean, () => false)
+    return this.adminCommand({ replSetStepUp: 1 }).then(Boolean, () => false)
   }
 
   /** Starts the server with the data on its disk. */
   start(): Promise<void> {
-    return this.#process.start(() => this.admin({ hello: 1 }).catch(() => false))
+    return this.#process.start(() => this.adminCommand({ hello: 1 }).catch(() => false))
   }
 
   get isRunning(): boolean {
@@ -154,10 +154,10 @@ export const replicaSetUrl = (servers: readonly MongodbServer[]): string =>
   `mongodb://${servers.map(({ host }) => host).join(',')}/test?replicaSet=rs`
 
 /** Waits until one of the running members accepts writes. */
-export function primaryOf(servers: readonly MongodbServer[]): Promise<MongodbServer> {
+export function waitForPrimary(servers: readonly MongodbServer[]): Promise<MongodbServer> {
   const find = async () => {
     for (const server of servers.filter(({ isRunning }) => isRunning)) {
-      if ((await server.admin({ hello: 1 }).catch(() => undefined))?.isWritablePrimary) return server
+      if ((await server.adminCommand({ hello: 1 }).catch(() => undefined))?.isWritablePrimary) return server
     }
     return undefined
   }
@@ -165,8 +165,8 @@ export function primaryOf(servers: readonly MongodbServer[]): Promise<MongodbSer
 }
 
 /** Makes one of the candidates the primary, without the wait for an election timeout. */
-export async function elect(candidates: readonly MongodbServer[]): Promise<void> {
+export async function electPrimary(candidates: readonly MongodbServer[]): Promise<void> {
   let turn = 0
   await waitUntil('an election', () => candidates[turn++ % candidates.length]?.stepUp(), 90_000)
-  await primaryOf(candidates)
+  await waitForPrimary(candidates)
 }

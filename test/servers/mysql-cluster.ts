@@ -81,11 +81,11 @@ export class MysqlCluster {
   async start(): Promise<void> {
     await (isMysql ? startGroup : startGalera)(this.#nodes)
     await rowsOf(this.nodes[0], 'CREATE DATABASE test')
-    await this.caughtUp()
+    await this.waitForReplication()
   }
 
   /** Waits until each node has applied all that has been committed. */
-  async caughtUp(): Promise<void> {
+  async waitForReplication(): Promise<void> {
     const setting = isMysql ? "group_replication_consistency = 'BEFORE'" : 'wsrep_sync_wait = 1'
     for (const node of this.nodes) await rowsOf(node, `SET SESSION ${setting}; SELECT COUNT(*) FROM mysql.db`)
   }

@@ -1,7 +1,7 @@
 // Real NATS servers for the tests: one, or three with a replicated JetStream, as children of the test process.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { serverFolder } from './folders.js'
+import { createServerFolder } from './folders.js'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
@@ -12,7 +12,7 @@ const HOST = '127.0.0.1'
 export class NatsServer {
   readonly port: number
   readonly httpPort: number
-  readonly folder = serverFolder('nats')
+  readonly folder = createServerFolder('nats')
   readonly #process: ServerProcess
 
   private constructor(port: number, httpPort: number) {
@@ -25,12 +25,12 @@ export class NatsServer {
   static async start(more = ''): Promise<NatsServer> {
     const server = new NatsServer(await freePort(), await freePort())
     server.#configure(more)
-    await server.begin()
+    await server.startProcess()
     return server
   }
 
   /** Three servers that know each other. */
-  static async cluster(): Promise<NatsServer[]> {
+  static async startCluster(): Promise<NatsServer[]> {
     const servers: NatsServer[] = []
     const routes: number[] = []
     for (let i = 0; i < 3; i++) {
@@ -42,10 +42,10 @@ export class NatsServer {
       server.#configure(`cluster { name: "test", listen: "${HOST}:${routes[i]}", routes: [${others}] }`)
       server.#process.launch()
     }
-    for (const server of servers) await server.ready()
+    for (const server of servers) await server.waitUntilReady()
     await waitUntil('a leader of JetStream', async () => {
       for (const { httpPort } of servers) {
-        const jsz = await json(httpPort, 'jsz')
+        const jsz = await readMonitoringEndpoint(httpPort, 'jsz')
         if ((jsz?.meta_cluster as { leader?: string } | undefined)?.leader) return true
       }
       return false
@@ -67,14 +67,14 @@ export class NatsServer {
     return this.#process.pid ?? 0
   }
 
-  async begin(): Promise<void> {
+  async startProcess(): Promise<void> {
     this.#process.launch()
-    await this.ready()
+    await this.waitUntilReady()
   }
 
-  ready(): Promise<unknown> {
-    return this.#process.ready(async () => {
-      const health = await json(this.httpPort, 'healthz')
+  waitUntilReady(): Promise<unknown> {
+    return this.#process.waitUntilReady(async () => {
+      const health = await readMonitoringEndpoint(this.httpPort, 'healthz')
       return health?.status === 'ok'
     })
   }
@@ -104,7 +104,7 @@ export class NatsServer {
 
   /** From 2.10 on, there are several routes to each peer. */
   async #countPeers(): Promise<number> {
-    const routes = ((await json(this.httpPort, 'routez'))?.routes ?? []) as { remote_id: string }[]
+    const routes = ((await readMonitoringEndpoint(this.httpPort, 'routez'))?.routes ?? []) as { remote_id: string }[]
     return new Set(routes.map((route) => route.remote_id).filter(Boolean)).size
   }
 
@@ -120,7 +120,10 @@ ${more}
 }
 
 /** What the server says of itself, or nothing yet. */
-export async function json(httpPort: number, path: string): Promise<Record<string, unknown> | undefined> {
+export async function readMonitoringEndpoint(
+  httpPort: number,
+  path: string,
+): Promise<Record<string, unknown> | undefined> {
   try {
     const answer = await fetch(`http://${HOST}:${httpPort}/${path}`, { signal: AbortSignal.timeout(2_000) })
     return (await answer.json()) as Record<string, unknown>

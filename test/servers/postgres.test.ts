@@ -1,7 +1,7 @@
 import { expect, it, onTestFinished } from 'vitest'
-import { hasStandbys, PostgresServer, waitUntil } from './postgres.js'
+import { canStartStandby, PostgresServer, waitUntil } from './postgres.js'
 
-it.runIf(hasStandbys)('promotes a standby that has yet to replay the removal of old rows', async () => {
+it.runIf(canStartStandby)('promotes a standby that has yet to replay the removal of old rows', async () => {
   const primary = await PostgresServer.start()
   onTestFinished(() => primary.stop())
   await primary.sql('create table items as select 1 as version')

@@ -4,10 +4,10 @@ import { appendFileSync, existsSync, readFileSync, realpathSync, rmSync, writeFi
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import pg from 'pg'
-import { fromTemplate, serverFolder, serverUser } from './folders.js'
+import { createServerFolder, fillFromTemplate, serverUser } from './folders.js'
 import { freePort } from './ports.js'
-import { findProgram, type ProgramName, pathOfMajor, programPath } from './programs.js'
-import { serverClock, setServerClock } from './server-clock.js'
+import { findProgram, type ProgramName, programPath, programPathForMajor } from './programs.js'
+import { initServerClock, setServerClock } from './server-clock.js'
 import { ServerProcess } from './server-process.js'
 import { realSleep, waitUntil } from './waiting.js'
 
@@ -18,7 +18,7 @@ const HOST = '127.0.0.1'
 const INITDB = ['-U', 'postgres', '-A', 'trust', '-E', 'UTF8', '--no-sync', '--no-locale']
 
 /** Whether a standby can be made: some builds come without the program for it. */
-export const hasStandbys = findProgram('pg_basebackup') !== undefined
+export const canStartStandby = findProgram('pg_basebackup') !== undefined
 
 /** Copies of a template share its system identifier. So each running server has a template of its own. */
 const templatesInUse = new Set<number>()
@@ -52,15 +52,15 @@ export class PostgresServer {
 
   private constructor(port: number, clock: boolean, major: number | undefined) {
     const user = serverUser()
-    const folder = serverFolder('postgres', user)
+    const folder = createServerFolder('postgres', user)
     this.port = port
     this.folder = folder
     this.#major = major
     this.#hasClock = clock
     // On macOS, Postgres is reported not to start without a valid locale.
-    const env = { LC_ALL: 'C', ...(clock && serverClock(folder)) }
+    const env = { LC_ALL: 'C', ...(clock && initServerClock(folder)) }
     this.#process = new ServerProcess({
-      program: this.pathOf('postgres'),
+      program: this.programPath('postgres'),
       args: ['-D', join(folder, 'data')],
       folder,
       env,
@@ -87,8 +87,8 @@ export class PostgresServer {
       'fsync = off',
     ]
     if (standbyOf === undefined) {
-      await fromTemplate(data, {
-        program: server.pathOf('postgres'),
+      await fillFromTemplate(data, {
+        program: server.programPath('postgres'),
         key: [...INITDB, server.#template],
         owner: serverUser(),
         create: () => server.#runTool('initdb', '-D', data, ...INITDB),
@@ -104,13 +104,13 @@ export class PostgresServer {
   }
 
   /** Resolves links, because the server's user may be unable to enter the checkout that has them. */
-  pathOf(name: ProgramName): string {
+  programPath(name: ProgramName): string {
     if (this.#major === undefined) return realpathSync(programPath(name))
-    return join(dirname(pathOfMajor('postgres', this.#major)), name)
+    return join(dirname(programPathForMajor('postgres', this.#major)), name)
   }
 
   async #runTool(name: ProgramName, ...args: string[]): Promise<void> {
-    await run(this.pathOf(name), args, { cwd: '/', ...serverUser() })
+    await run(this.programPath(name), args, { cwd: '/', ...serverUser() })
   }
 
   get url(): string {
@@ -192,7 +192,7 @@ export class PgBouncer {
 
   private constructor(port: number) {
     const user = serverUser()
-    const folder = serverFolder('pgbouncer', user)
+    const folder = createServerFolder('pgbouncer', user)
     this.port = port
     this.folder = folder
     this.#process = new ServerProcess({
@@ -243,7 +243,7 @@ export class PgpoolII {
 
   private constructor(port: number) {
     const user = serverUser()
-    const folder = serverFolder('pgpool', user)
+    const folder = createServerFolder('pgpool', user)
     this.port = port
     this.folder = folder
     this.#process = new ServerProcess({

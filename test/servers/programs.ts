@@ -144,7 +144,7 @@ export function programPath(name: ProgramName): string {
 }
 
 /** Returns the path of one major version of a program, whichever version the other tests use. */
-export function pathOfMajor(file: ProgramName, major: number): string {
+export function programPathForMajor(file: ProgramName, major: number): string {
   const names = Object.keys(PROGRAMS) as ProgramName[]
   const name = names.find((name) => PROGRAMS[name].file === file && PROGRAMS[name].major === major)
   if (name === undefined) throw new Error(`test/servers/programs.ts does not list ${file} ${major}`)
@@ -152,7 +152,7 @@ export function pathOfMajor(file: ProgramName, major: number): string {
 }
 
 /** Returns the version that a program prints, such as "18.1". */
-export function versionOf(path: string): string | undefined {
+export function readProgramVersion(path: string): string | undefined {
   const printed = spawnSync(path, ['--version'], { encoding: 'utf8' }).stdout ?? ''
   return /\d+(\.\d+)+/.exec(printed.replace(/^\/\S+/, ''))?.[0] // MySQL first prints its own path.
 }
@@ -172,7 +172,7 @@ export function isProgram(name: Requirement): name is ProgramName {
 }
 
 /** Returns the requirement that a message of `requires` or `programPath` names, or undefined for any other text. */
-export function missingIn(message: string): Requirement | undefined {
+export function parseMissingRequirement(message: string): Requirement | undefined {
   return /this machine lacks "([\w/+.-]+)"/.exec(message)?.[1] as Requirement | undefined
 }
 

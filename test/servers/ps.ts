@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { programPath } from './programs.js'
 
-export interface Process {
+export interface ProcessInfo {
   readonly pid: number
   readonly ppid: number
   readonly pgid: number
@@ -14,17 +14,17 @@ export interface Process {
 const IS_LINUX = process.platform === 'linux'
 
 /** Returns the state of each thread of a process, and none if the process is gone. macOS has one state for all. */
-export function threadStates(pid: number): string[] {
+export function readThreadStates(pid: number): string[] {
   return ps(...(IS_LINUX ? ['-L'] : []), '-o', 'stat=', '-p', String(pid)).map((line) => line.charAt(0))
 }
 
 /** Whether a process runs, stopped or not. A zombie does not. */
-export function lives(pid: number): boolean {
-  return !hasEnded(threadStates(pid)[0] ?? 'X')
+export function isProcessAlive(pid: number): boolean {
+  return !hasEnded(readThreadStates(pid)[0] ?? 'X')
 }
 
 /** Returns the processes, except zombies, whose environment has this `NAME=value`. */
-export function processesWith(variable: string): Process[] {
+export function findProcessesWithEnv(variable: string): ProcessInfo[] {
   const pids = ps(IS_LINUX ? 'axeww' : '-axEww', '-o', 'pid=', '-o', 'command=')
     .filter((line) => `${line} `.includes(` ${variable} `))
     .map((line) => Number.parseInt(line, 10))
@@ -40,7 +40,7 @@ export function processesWith(variable: string): Process[] {
 }
 
 /** Returns the pids of a process's children, except zombies. */
-export function childrenOf(parent: number): number[] {
+export function findChildPids(parent: number): number[] {
   return ps('-A', '-o', 'pid=', '-o', 'ppid=', '-o', 'stat=')
     .map((line) => line.split(/ +/))
     .filter(([, ppid, state = 'X']) => Number(ppid) === parent && !hasEnded(state.charAt(0)))

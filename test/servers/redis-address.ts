@@ -1,8 +1,8 @@
 // A primary and a replica behind one address, as a provider's primary endpoint or HAProxy offers them.
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
-import { hasInfo, RedisServer, redisCli, waitUntil } from './redis.js'
+import { hasReplicationInfo, RedisServer, redisCli, waitUntil } from './redis.js'
 
-export class RedisAddress {
+export class RedisPrimaryEndpoint {
   readonly proxy: TcpProxy
   /** The primary comes first. */
   readonly #servers: [RedisServer, RedisServer]
@@ -12,15 +12,15 @@ export class RedisAddress {
     this.#servers = servers
   }
 
-  static async start(): Promise<RedisAddress> {
+  static async start(): Promise<RedisPrimaryEndpoint> {
     const primary = await RedisServer.start()
-    return RedisAddress.#before([primary, await RedisServer.replicaOf(primary)])
+    return RedisPrimaryEndpoint.#before([primary, await RedisServer.startReplicaOf(primary)])
   }
 
   /** A Cluster of one shard. Its replica rejects commands with MOVED, and not with READONLY. */
-  static async clustered(): Promise<RedisAddress> {
+  static async startClustered(): Promise<RedisPrimaryEndpoint> {
     const [primary, replica] = await Promise.all([
-      RedisServer.clustered(),
+      RedisServer.startSingleNodeCluster(),
       RedisServer.start('--cluster-enabled', 'yes'),
     ])
     const id = await redisCli(primary.port, 'cluster', 'myid')
@@ -28,7 +28,7 @@ export class RedisAddress {
     await redisCli(primary.port, 'cluster', 'bumpepoch')
     await redisCli(primary.port, 'cluster', 'meet', '127.0.0.1', String(replica.port))
     await waitUntil('the nodes meet', async () => (await redisCli(replica.port, 'cluster', 'replicate', id)) === 'OK')
-    await waitUntil('the data of the replica', () => hasInfo(replica, 'master_link_status:up'))
+    await waitUntil('the data of the replica', () => hasReplicationInfo(replica, 'master_link_status:up'))
     await waitUntil(
       'the role of the replica',
       async () => (await redisCli(primary.port, 'cluster', 'replicas', id)) !== '',
@@ -37,16 +37,16 @@ export class RedisAddress {
     await waitUntil('the slots', async () =>
       (await redisCli(replica.port, 'cluster', 'info')).includes('assigned:16384'),
     )
-    return RedisAddress.#before([primary, replica])
+    return RedisPrimaryEndpoint.#before([primary, replica])
   }
 
-  static async #before(servers: [RedisServer, RedisServer]): Promise<RedisAddress> {
+  static async #before(servers: [RedisServer, RedisServer]): Promise<RedisPrimaryEndpoint> {
     const target = {
       get port() {
         return servers[0].port
       },
     }
-    return new RedisAddress(await tcpProxy(target), servers)
+    return new RedisPrimaryEndpoint(await tcpProxy(target), servers)
   }
 
   get url(): string {
@@ -62,8 +62,8 @@ export class RedisAddress {
     const [primary, replica] = this.#servers
     const isClustered = (await redisCli(primary.port, 'info', 'cluster')).includes('cluster_enabled:1')
     await (isClustered ? redisCli(replica.port, 'cluster', 'failover', 'takeover') : redisCli(primary.port, 'failover'))
-    await waitUntil('the new primary', () => hasInfo(replica, 'role:master'))
-    await waitUntil('the new replica', () => hasInfo(primary, 'master_link_status:up'))
+    await waitUntil('the new primary', () => hasReplicationInfo(replica, 'role:master'))
+    await waitUntil('the new replica', () => hasReplicationInfo(primary, 'master_link_status:up'))
     this.#servers.reverse()
   }
 

@@ -13,14 +13,14 @@ const run = promisify(execFile)
 const HOST = '127.0.0.1'
 
 /** A certificate authority, and its certificate for this machine. */
-export class Authority {
+export class RedisCertificateAuthority {
   readonly #folder: string
 
   private constructor(folder: string) {
     this.#folder = folder
   }
 
-  static async make(): Promise<Authority> {
+  static async create(): Promise<RedisCertificateAuthority> {
     const folder = mkdtempSync(join(tmpdir(), 'holdfast-tls-'))
     const at = (name: string) => join(folder, name)
     const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes']
@@ -46,25 +46,25 @@ export class Authority {
       ...['x509', '-req', '-days', '2', '-in', at('request.pem'), '-CA', at('ca.pem'), '-CAkey', at('ca.key')],
       ...['-CAcreateserial', '-extfile', at('names'), '-out', at('cert.pem')],
     )
-    return new Authority(folder)
+    return new RedisCertificateAuthority(folder)
   }
 
   /** The file with the certificate of the authority. */
-  get file(): string {
+  get caFile(): string {
     return join(this.#folder, 'ca.pem')
   }
 
   /** The options of a client. */
   get tls(): { ca: Buffer } {
-    return { ca: readFileSync(this.file) }
+    return { ca: readFileSync(this.caFile) }
   }
 
   /** The arguments of a server. */
-  settings(port: number): string[] {
+  serverArgs(port: number): string[] {
     const at = (name: string) => join(this.#folder, name)
     return [
       ...['--tls-port', String(port), '--tls-auth-clients', 'no'],
-      ...['--tls-cert-file', at('cert.pem'), '--tls-key-file', at('key.pem'), '--tls-ca-cert-file', this.file],
+      ...['--tls-cert-file', at('cert.pem'), '--tls-key-file', at('key.pem'), '--tls-ca-cert-file', this.caFile],
     ]
   }
 
@@ -84,19 +84,19 @@ const stopAll = (servers: readonly RedisServer[]) => async () => {
 }
 
 /** A primary and two sentinels, which call it `holdfast`. The ports are those of the sentinels. */
-export async function tlsSentinels(authority: Authority): Promise<TlsServers> {
+export async function startTlsSentinels(authority: RedisCertificateAuthority): Promise<TlsServers> {
   const primaryPort = await freePort()
-  const servers = [await RedisServer.start(...authority.settings(primaryPort), '--tls-replication', 'yes')]
+  const servers = [await RedisServer.start(...authority.serverArgs(primaryPort), '--tls-replication', 'yes')]
   const ports: number[] = []
   for (let i = 0; i < 2; i++) {
     const port = await freePort()
     const settings = authority
-      .settings(port)
+      .serverArgs(port)
       .join(' ')
       .split('--')
       .map((line) => line.trim())
     const monitor = `sentinel monitor holdfast ${HOST} ${primaryPort} 1`
-    const sentinel = await RedisServer.sentinel(...settings, 'tls-replication yes', monitor)
+    const sentinel = await RedisServer.startSentinel(...settings, 'tls-replication yes', monitor)
     await waitUntil('the primary', async () =>
       /\nflags\nmaster\n/.test(await redisCli(sentinel.port, 'sentinel', 'master', 'holdfast')),
     )
@@ -107,20 +107,20 @@ export async function tlsSentinels(authority: Authority): Promise<TlsServers> {
 }
 
 /** Three masters that talk to each other by TLS as well. */
-export async function tlsCluster(authority: Authority): Promise<TlsServers> {
+export async function startTlsCluster(authority: RedisCertificateAuthority): Promise<TlsServers> {
   const servers: RedisServer[] = []
   const ports: number[] = []
   for (let i = 0; i < 3; i++) {
     const port = await freePort()
     const own = ['--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf', '--tls-cluster', 'yes']
-    servers.push(await RedisServer.start(...authority.settings(port), ...own))
+    servers.push(await RedisServer.start(...authority.serverArgs(port), ...own))
     ports.push(port)
   }
   const hosts = ports.map((port) => `${HOST}:${port}`)
   await run(programPath('redis-cli'), [
     '--tls',
     '--cacert',
-    authority.file,
+    authority.caFile,
     '--cluster',
     'create',
     ...hosts,

@@ -5,7 +5,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { Redis } from 'ioredis5' // sends no commands of its own, so that tests can count commands
-import { serverFolder } from './folders.js'
+import { createServerFolder } from './folders.js'
 import { freePort } from './ports.js'
 import { type ProgramName, programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
@@ -20,7 +20,7 @@ const SILENCE_MS = 600_000
 /** An election with split votes is repeated only after about ten seconds. */
 const FAILOVER_MS = 120_000
 /** The time limit for a test that calls `failOverTo`. */
-export const FAILOVER_TEST_MS = 2 * FAILOVER_MS
+export const FAILOVER_TEST_TIMEOUT_MS = 2 * FAILOVER_MS
 
 /**
  * Runs a command on a server and gives its answer as text, as `redis-cli` does: an error as its message, a list line by
@@ -55,17 +55,17 @@ const textOf = (answer: unknown): string =>
   Array.isArray(answer) ? answer.map(textOf).join('\n') : String(answer ?? '')
 
 /** For polls of a server that starts or changes its role. Sentinel kills all connections of such a server. */
-export const cliOrNothing = (port: number, ...command: string[]) => redisCli(port, ...command).catch(() => '')
+export const tryRedisCli = (port: number, ...command: string[]) => redisCli(port, ...command).catch(() => '')
 
-export const hasInfo = async ({ port }: { port: number }, text: string) =>
-  (await cliOrNothing(port, 'info', 'replication')).includes(text)
+export const hasReplicationInfo = async ({ port }: { port: number }, text: string) =>
+  (await tryRedisCli(port, 'info', 'replication')).includes(text)
 
 /** Redis 6 has no sharded Pub/Sub, and its ACLs and scripts differ from those of later versions. */
 export const isRedis6 = async () =>
   !usesValkey && (await run(programPath('redis-server'), ['--version'])).stdout.includes(' v=6.')
 
 const promotionOf = ({ port }: RedisServer) =>
-  waitUntil('the promotion', async () => (await cliOrNothing(port, 'role')).startsWith('master'), FAILOVER_MS)
+  waitUntil('the promotion', async () => (await tryRedisCli(port, 'role')).startsWith('master'), FAILOVER_MS)
 
 let usesValkey = false
 
@@ -84,7 +84,7 @@ export class RedisServer {
     port: number,
     args: readonly string[] = [],
     program: ProgramName = 'redis-server',
-    folder = serverFolder('redis'),
+    folder = createServerFolder('redis'),
   ) {
     this.port = port
     this.folder = folder
@@ -97,8 +97,8 @@ export class RedisServer {
   }
 
   /** A sentinel with these lines in its configuration. */
-  static async sentinel(...lines: string[]): Promise<RedisServer> {
-    const [port, folder] = [await freePort(), serverFolder('sentinel')]
+  static async startSentinel(...lines: string[]): Promise<RedisServer> {
+    const [port, folder] = [await freePort(), createServerFolder('sentinel')]
     const config = join(folder, 'sentinel.conf')
     writeFileSync(config, [`port ${port}`, `bind ${HOST}`, `dir ${folder}`, ...lines, ''].join('\n'))
     const sentinel = new RedisServer(port, [config], 'redis-sentinel', folder)
@@ -113,15 +113,15 @@ export class RedisServer {
   }
 
   /** A replica that has the primary's data. Before that, Redis accepts a FAILOVER, and then aborts it. */
-  static async replicaOf(primary: { port: number }): Promise<RedisServer> {
+  static async startReplicaOf(primary: { port: number }): Promise<RedisServer> {
     const replica = await RedisServer.start('--replicaof', HOST, String(primary.port))
-    await waitUntil('the data of the replica', () => hasInfo(replica, 'master_link_status:up'))
-    await waitUntil('the replica', () => hasInfo(primary, 'state=online'))
+    await waitUntil('the data of the replica', () => hasReplicationInfo(replica, 'master_link_status:up'))
+    await waitUntil('the replica', () => hasReplicationInfo(primary, 'state=online'))
     return replica
   }
 
   /** A Cluster of one node, which has all slots: as a managed service behind one address. */
-  static async clustered(...args: string[]): Promise<RedisServer> {
+  static async startSingleNodeCluster(...args: string[]): Promise<RedisServer> {
     const cluster = ['--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf', '--cluster-announce-ip', HOST]
     const server = await RedisServer.start(...cluster, ...args)
     const password = args[args.indexOf('--requirepass') + 1]
@@ -133,7 +133,7 @@ export class RedisServer {
 
   /** Starts it, also again. It has no data then, unless its arguments make it save. */
   async start(): Promise<void> {
-    await this.#process.start(async () => /PONG|NOAUTH|LOADING|NOPERM/.test(await cliOrNothing(this.port, 'ping')))
+    await this.#process.start(async () => /PONG|NOAUTH|LOADING|NOPERM/.test(await tryRedisCli(this.port, 'ping')))
   }
 
   /** Kills it: data that is not on disk is lost. */
@@ -161,7 +161,7 @@ export class RedisServer {
 }
 
 async function setNodeTimeout(nodes: readonly RedisServer[], ms: number): Promise<void> {
-  await Promise.all(nodes.map(({ port }) => cliOrNothing(port, 'config', 'set', 'cluster-node-timeout', String(ms))))
+  await Promise.all(nodes.map(({ port }) => tryRedisCli(port, 'config', 'set', 'cluster-node-timeout', String(ms))))
 }
 
 /** Three masters that share the slots, each with a replica if that is asked for. */
@@ -190,12 +190,12 @@ export class RedisCluster {
       '--cluster-yes',
     ])
     for (const { port } of nodes) {
-      await waitUntil('the cluster', async () => (await cliOrNothing(port, 'cluster', 'info')).includes('state:ok'))
+      await waitUntil('the cluster', async () => (await tryRedisCli(port, 'cluster', 'info')).includes('state:ok'))
     }
     const cluster = new RedisCluster(nodes)
     for (const { port } of cluster.replicas) {
       await waitUntil('the replicas', async () =>
-        (await cliOrNothing(port, 'info', 'replication')).includes('master_link_status:up'),
+        (await tryRedisCli(port, 'info', 'replication')).includes('master_link_status:up'),
       )
     }
     await setNodeTimeout(nodes, SILENCE_MS)
@@ -207,7 +207,7 @@ export class RedisCluster {
   }
 
   /** The node that has a slot. */
-  async ownerOf(slot: number): Promise<{ port: number; id: string }> {
+  async findSlotOwner(slot: number): Promise<{ port: number; id: string }> {
     const lines = (await redisCli(this.nodes[0]?.port ?? 0, 'cluster', 'nodes')).split('\n')
     for (const line of lines) {
       const [id = '', address = '', , , , , , , ...ranges] = line.split(' ')
@@ -222,7 +222,7 @@ export class RedisCluster {
 
   /** Moves a slot with its keys to another node. `between` is called when `after` keys have moved, by default all. */
   async moveSlot(slot: number, between: () => Promise<void> = async () => {}, after = 100): Promise<void> {
-    const from = await this.ownerOf(slot)
+    const from = await this.findSlotOwner(slot)
     const target = this.nodes.find(({ port }) => port !== from.port)
     if (target === undefined) throw new Error('no other node')
     const to = await redisCli(target.port, 'cluster', 'myid')
@@ -243,8 +243,8 @@ export class RedisCluster {
   }
 
   /** The node that has a slot, and its replica. */
-  async shardOf(slot: number): Promise<{ node: RedisServer; replica: RedisServer }> {
-    const { port } = await this.ownerOf(slot)
+  async findShard(slot: number): Promise<{ node: RedisServer; replica: RedisServer }> {
+    const { port } = await this.findSlotOwner(slot)
     const node = this.nodes.find((one) => one.port === port)
     for (const replica of this.replicas) {
       const of = /master_port:(\d+)/.exec(await redisCli(replica.port, 'info', 'replication'))?.[1]
@@ -260,7 +260,7 @@ export class RedisCluster {
     await promotionOf(replica)
     await setNodeTimeout(all, SILENCE_MS)
     for (const { port } of all) {
-      await waitUntil('the cluster', async () => !(await cliOrNothing(port, 'cluster', 'info')).includes('state:fail'))
+      await waitUntil('the cluster', async () => !(await tryRedisCli(port, 'cluster', 'info')).includes('state:fail'))
     }
   }
 
@@ -282,10 +282,10 @@ export class RedisReplication {
 
   static async start(): Promise<RedisReplication> {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.replicaOf(primary)
+    const replica = await RedisServer.startReplicaOf(primary)
     const sentinels: RedisServer[] = []
     for (let i = 0; i < 3; i++) {
-      const sentinel = await RedisServer.sentinel(
+      const sentinel = await RedisServer.startSentinel(
         `sentinel monitor holdfast ${HOST} ${primary.port} 2`,
         `sentinel down-after-milliseconds holdfast ${SILENCE_MS}`,
         'sentinel failover-timeout holdfast 5000',
@@ -298,7 +298,7 @@ export class RedisReplication {
     }
     for (const { port } of sentinels) {
       await waitUntil('the sentinels', async () => {
-        const words = (await cliOrNothing(port, 'sentinel', 'master', 'holdfast')).split('\n')
+        const words = (await tryRedisCli(port, 'sentinel', 'master', 'holdfast')).split('\n')
         const field = (name: string) => words[words.indexOf(name) + 1]
         return field('num-other-sentinels') === '2' && field('num-slaves') === '1'
       })
@@ -312,7 +312,7 @@ export class RedisReplication {
   }
 
   /** The port of the primary, as the sentinel on this port sees it. */
-  async primary(port = this.sentinels[0]?.port ?? 0): Promise<number> {
+  async readPrimaryPort(port = this.sentinels[0]?.port ?? 0): Promise<number> {
     return Number((await redisCli(port, 'sentinel', 'get-master-addr-by-name', this.name)).split('\n')[1])
   }
 
@@ -321,7 +321,7 @@ export class RedisReplication {
     await this.#setDownAfter(1_000)
     await promotionOf(replica)
     for (const port of this.sentinelPorts) {
-      await waitUntil('the new primary', async () => (await this.primary(port)) === replica.port, FAILOVER_MS)
+      await waitUntil('the new primary', async () => (await this.readPrimaryPort(port)) === replica.port, FAILOVER_MS)
     }
     await this.#setDownAfter(SILENCE_MS)
   }

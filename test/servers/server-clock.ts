@@ -9,7 +9,7 @@ export function setServerClock(folder: string, seconds: number): void {
 }
 
 /** Returns the variables with which the server in `folder` follows `setServerClock`. */
-export function serverClock(folder: string): Record<string, string> {
+export function initServerClock(folder: string): Record<string, string> {
   setServerClock(folder, 0)
   return {
     LD_PRELOAD: programPath('faketime'),

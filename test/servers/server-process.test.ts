@@ -2,12 +2,12 @@
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
-import { serverFolder } from './folders.js'
-import { lives } from './ps.js'
+import { createServerFolder } from './folders.js'
+import { isProcessAlive } from './ps.js'
 import { ServerProcess } from './server-process.js'
 
 function shell(script: string, program = 'sh') {
-  const folder = serverFolder('shell')
+  const folder = createServerFolder('shell')
   const server = new ServerProcess({ program, args: ['-c', script], folder })
   onTestFinished(() => server.stop())
   return { server, folder, log: () => readFileSync(join(folder, 'log'), 'utf8') }
@@ -27,9 +27,9 @@ it('killWithChildren ends the children of the server too', async () => {
   const { server, log } = shell('sleep 600 & echo $!; wait')
   await server.start(() => log().endsWith('\n'))
   const child = Number(log())
-  expect(lives(child)).toBe(true)
+  expect(isProcessAlive(child)).toBe(true)
   await server.killWithChildren()
-  expect([lives(child), server.pid]).toEqual([false, undefined])
+  expect([isProcessAlive(child), server.pid]).toEqual([false, undefined])
 })
 
 it('stop ends a frozen server with a signal that it handles, and removes its folder', async () => {

@@ -5,7 +5,7 @@ import { closeSync, openSync, readFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { removeFolder, type User } from './folders.js'
 import { freeze } from './freezing.js'
-import { childrenOf } from './ps.js'
+import { findChildPids } from './ps.js'
 import { waitUntil } from './waiting.js'
 
 /** A little less than Vitest's `hookTimeout`, so that a failed start is reported with the server's log. */
@@ -47,7 +47,7 @@ export class ServerProcess {
   /** Launches the program and waits until it is ready. */
   async start(isReady: () => unknown, withinMs?: number): Promise<void> {
     this.launch()
-    await this.ready(isReady, withinMs)
+    await this.waitUntilReady(isReady, withinMs)
   }
 
   /** Launches the program without waiting: the members of a cluster only get ready together. */
@@ -71,7 +71,7 @@ export class ServerProcess {
   }
 
   /** Waits for a truthy answer of `isReady`. Rejects with the end of the log if the program ends or takes too long. */
-  async ready(isReady: () => unknown, withinMs = READY_WITHIN_MS): Promise<void> {
+  async waitUntilReady(isReady: () => unknown, withinMs = READY_WITHIN_MS): Promise<void> {
     const name = basename(this.#options.program)
     const check = () => {
       if (this.#running() === undefined) throw this.#spawnError ?? new Error('it has ended')
@@ -117,7 +117,7 @@ export class ServerProcess {
     if (pid === undefined) return
     await this.freeze() // A frozen process forks no more children.
     await waitUntil(`the end of the children of ${pid}`, () => {
-      const children = childrenOf(pid)
+      const children = findChildPids(pid)
       // The frozen parent reaps no child, so each pid stays valid.
       for (const child of children) process.kill(child, 'SIGKILL')
       return children.length === 0

@@ -3,7 +3,7 @@
 import { type Clock, systemClock, type Timer } from '../../src/core/clock.js'
 
 /** Runs in real time. `skip` moves it forward, and the timers that are then due fire in the next turn. */
-export function skippingClock(): Clock & { skip(ms: number): void } {
+export function createSkippingClock(): Clock & { skip(ms: number): void } {
   let skippedMs = 0
   const monoMs = () => systemClock.monoMs() + skippedMs
   const pending = new Set<() => void>()

@@ -36,7 +36,7 @@ export async function waitUntil<T>(
  * A clock on which a minute has passed once a timer was set: the first answer comes too late, and before its time limit
  * is noticed.
  */
-export function lateClock(): Clock {
+export function createLateClock(): Clock {
   let lateMs = 0
   return {
     ...systemClock,

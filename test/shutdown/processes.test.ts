@@ -3,7 +3,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { request } from 'node:http'
 import { expect, it, onTestFinished } from 'vitest'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { ROOT } from '../runner/projects.js'
 import { waitUntil } from '../servers/waiting.js'
 
@@ -21,7 +21,7 @@ setInterval(() => {}, 60_000)`
 
 async function start(source: string) {
   const code = `${PRELUDE}\n${source}\nconsole.log('started')`
-  const child = spawn(process.execPath, ['--input-type=module', '--eval', code], { cwd: ROOT, env: fastStart() })
+  const child = spawn(process.execPath, ['--input-type=module', '--eval', code], { cwd: ROOT, env: fastStartEnv() })
   onTestFinished(() => void child.kill('SIGKILL'))
   const output = { stdout: '', stderr: '' }
   for (const name of ['stdout', 'stderr'] as const) child[name].on('data', (text) => (output[name] += text))

@@ -3,31 +3,33 @@ import { execFile } from 'node:child_process'
 import { existsSync, mkdirSync, symlinkSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { dirname, join } from 'node:path'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { ROOT } from '../runner/projects.js'
-import { serverFolder } from '../servers/folders.js'
+import { createServerFolder } from '../servers/folders.js'
 
-export const OLDEST: string = join(ROOT, 'test/clients/oldest')
+export const OLDEST_FOLDER: string = join(ROOT, 'test/clients/oldest')
 
 /** A client whose oldest release is also that of the other tests is installed in a folder above. */
-export function folderOf(name: string): string {
-  if (!existsSync(join(OLDEST, 'node_modules'))) throw new Error('install the older clients: npm test -- clients')
-  const folders = [OLDEST, dirname(OLDEST), ROOT].map((folder) => join(folder, 'node_modules', name))
+export function findOldClientFolder(name: string): string {
+  if (!existsSync(join(OLDEST_FOLDER, 'node_modules')))
+    throw new Error('install the older clients: npm test -- clients')
+  const folders = [OLDEST_FOLDER, dirname(OLDEST_FOLDER), ROOT].map((folder) => join(folder, 'node_modules', name))
   return folders.find(existsSync) as string
 }
 
-export const requireOldClient = <Module>(name: string): Module => createRequire(import.meta.url)(folderOf(name))
+export const requireOldClient = <Module>(name: string): Module =>
+  createRequire(import.meta.url)(findOldClientFolder(name))
 
 /** Returns the folder of a new application. `packages` maps the names that it imports to the installed names. */
 export function createAppWithPackages(packages: Readonly<Record<string, string>>): string {
-  const folder = serverFolder('application')
+  const folder = createServerFolder('application')
   const link = (name: string, target: string): void => {
     const path = join(folder, 'node_modules', name)
     mkdirSync(dirname(path), { recursive: true })
     symlinkSync(target, path)
   }
   link('holdfast', ROOT)
-  for (const [name, installed] of Object.entries(packages)) link(name, folderOf(installed))
+  for (const [name, installed] of Object.entries(packages)) link(name, findOldClientFolder(installed))
   return folder
 }
 
@@ -38,7 +40,7 @@ interface Exit {
 }
 
 export function runNode(cwd: string, ...args: string[]): Promise<Exit> {
-  const options = { cwd, env: { ...process.env, ...fastStart() }, timeout: 45_000, killSignal: 'SIGKILL' } as const
+  const options = { cwd, env: { ...process.env, ...fastStartEnv() }, timeout: 45_000, killSignal: 'SIGKILL' } as const
   return new Promise((resolve) => {
     const child = execFile(process.execPath, ['--no-deprecation', ...args], options, (_, stdout, stderr) =>
       resolve({ code: child.exitCode, output: stdout + stderr }),
@@ -46,5 +48,5 @@ export function runNode(cwd: string, ...args: string[]): Promise<Exit> {
   })
 }
 
-export const runCommand = (cwd: string, ...args: string[]): Promise<Exit> =>
+export const runCli = (cwd: string, ...args: string[]): Promise<Exit> =>
   runNode(cwd, join(ROOT, 'dist/cli/main.js'), ...args)

@@ -9,7 +9,7 @@ import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisCluster, RedisServer } from '../servers/redis.js'
-import { createAppWithPackages, folderOf, OLDEST, runCommand, runNode } from './older-clients.js'
+import { createAppWithPackages, findOldClientFolder, OLDEST_FOLDER, runCli, runNode } from './older-clients.js'
 
 const HOST = '127.0.0.1'
 
@@ -67,7 +67,7 @@ const CLIENTS: readonly Client[] = [
 ]
 
 const releaseOf = ({ name, installed = name }: Client): string =>
-  `${name} ${JSON.parse(readFileSync(join(folderOf(installed), 'package.json'), 'utf8')).version}`
+  `${name} ${JSON.parse(readFileSync(join(findOldClientFolder(installed), 'package.json'), 'utf8')).version}`
 
 it('the docs name the oldest releases that are tested', () => {
   const page = readFileSync(join(ROOT, 'docs/supported-versions.md'), 'utf8')
@@ -80,13 +80,13 @@ it.each(CLIENTS.map((client) => [releaseOf(client), client] as const))(
   'with %s, the main jobs and the command work, and their processes exit',
   async (_, { name, installed = name, beside, start }) => {
     const application = createAppWithPackages({ [name]: installed, ...beside })
-    for (const file of ['main-jobs.mjs', 'connectors.mjs']) cpSync(join(OLDEST, file), join(application, file))
+    for (const file of ['main-jobs.mjs', 'connectors.mjs']) cpSync(join(OLDEST_FOLDER, file), join(application, file))
     const url = await start(application)
     expect(await runNode(application, 'main-jobs.mjs', name, url)).toEqual({
       code: 0,
       output: expect.stringMatching(/^done\n/),
     })
-    const listed = await runCommand(application, 'ls', '--store', url)
+    const listed = await runCli(application, 'ls', '--store', url)
     expect(listed).toEqual({ code: 0, output: expect.stringContaining('report') })
   },
 )

@@ -10,20 +10,20 @@ import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { mongodbStore } from '../../src/stores/mongodb/index.js'
 import { natsStore } from '../../src/stores/nats/index.js'
 import { SOAK } from '../runner/soak.js'
-import { Address } from '../servers/address.js'
+import { ServerProxy } from '../servers/address.js'
 import { EtcdServer } from '../servers/etcd.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
 import { MongodbServer } from '../servers/mongodb.js'
 import { NatsServer } from '../servers/nats.js'
 import { waitUntil } from '../servers/waiting.js'
-import { mount } from './kubernetes/harness.js'
-import { optionsOnPage } from './page-options.js'
+import { mountServiceAccount } from './kubernetes/harness.js'
+import { readDocumentedOptions } from './page-options.js'
 
 type Defer = (cleanUp: () => unknown) => void
-type Open = (defer: Defer) => Promise<[LeaseStore, Address]>
+type Open = (defer: Defer) => Promise<[LeaseStore, ServerProxy]>
 
-async function addressOf(server: { port: number; stop(): Promise<void> }, defer: Defer): Promise<Address> {
-  const address = await Address.of(server)
+async function addressOf(server: { port: number; stop(): Promise<void> }, defer: Defer): Promise<ServerProxy> {
+  const address = await ServerProxy.start(server)
   defer(() => Promise.all([address.stop(), server.stop()]))
   return address
 }
@@ -35,21 +35,24 @@ const STORES: Record<string, Open> = {
   },
   async nats(defer) {
     const address = await addressOf(await NatsServer.start(), defer)
-    const connection = await connect({ ...optionsOnPage('nats', 'connect'), servers: `127.0.0.1:${address.port}` })
+    const connection = await connect({
+      ...readDocumentedOptions('nats', 'connect'),
+      servers: `127.0.0.1:${address.port}`,
+    })
     defer(() => connection.close())
     return [natsStore(await new Kvm(connection).create('leases')), address]
   },
   async kubernetes(defer) {
     const server = await KubernetesServer.start()
     const address = await addressOf(server, defer)
-    const { api, remove } = mount(server, await server.namespace(), { port: address.port })
+    const { api, remove } = mountServiceAccount(server, await server.namespace(), { port: address.port })
     defer(remove)
     return [kubernetesStore(api, { namespace: api.namespace }), address]
   },
   async mongodb(defer) {
-    const address = await addressOf(await MongodbServer.standalone(), defer)
+    const address = await addressOf(await MongodbServer.startStandalone(), defer)
     const url = `mongodb://127.0.0.1:${address.port}/app`
-    const client = new MongoClient(url, optionsOnPage('mongodb', 'connect'))
+    const client = new MongoClient(url, readDocumentedOptions('mongodb', 'connect'))
     defer(() => client.close())
     return [mongodbStore(client.db()), address]
   },

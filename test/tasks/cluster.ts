@@ -70,17 +70,17 @@ export class Cluster {
   }
 
   /** Lets time pass until the condition holds, and returns how long that took. */
-  async until(condition: () => unknown, withinMs = 120_000): Promise<number> {
+  async advanceUntil(condition: () => unknown, withinMs = 120_000): Promise<number> {
     const fromMs = this.time.nowMs
     if (await this.time.runUntil(fromMs + withinMs, () => Boolean(condition()))) return this.time.nowMs - fromMs
     throw new Error(`not within ${withinMs} ms: ${condition}`)
   }
 
   /** Lets time pass until the promise has settled. */
-  async finish<T>(promise: Promise<T>): Promise<T> {
+  async advanceUntilSettled<T>(promise: Promise<T>): Promise<T> {
     let settled = false
     void Promise.allSettled([promise]).then(() => (settled = true))
-    await this.until(() => settled)
+    await this.advanceUntil(() => settled)
     return promise
   }
 

@@ -1,7 +1,7 @@
 // Healthy processes print nothing. The everyday tests check the same on real servers, unless the machine stalls.
 import { expect, it } from 'vitest'
 import type { Lease } from '../../src/index.js'
-import { captureWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 import { Cluster, type Node } from './cluster.js'
 
 const TTL_MS = 6_000
@@ -33,9 +33,9 @@ it.each([
   for (let replaced = 0; replaced < 4; replaced++) {
     running.push(startApplication(cluster, done, ttlMs))
     await cluster.advance(TTL_MS)
-    await cluster.finish((running.shift() as Node).leases.close())
+    await cluster.advanceUntilSettled((running.shift() as Node).leases.close())
     done.clear()
-    await cluster.until(() => done.size === 8, TTL_MS)
+    await cluster.advanceUntil(() => done.size === 8, TTL_MS)
   }
   expect(printed).toEqual([])
 })

@@ -11,7 +11,7 @@ it.each([
   ['UTF8', '1 → 2'],
 ])('in a %s database, tasks store the text "%s" and keep running', async (encoding, stored) => {
   await bench.server.sql(`create database "${encoding}" encoding '${encoding}' template template0 locale 'C'`)
-  const store = bench.store({}, bench.pool({}, bench.server.url.replace(/postgres$/, encoding)))
+  const store = bench.createStore({}, bench.createPool({}, bench.server.url.replace(/postgres$/, encoding)))
   await store.install()
   await using leases = createLeases({ store, holder: 'Zoë', closeStore: false, onEvent() {} })
   const fail = () => Promise.reject(new Error('1 → 2'))

@@ -5,11 +5,11 @@ import { createInterface } from 'node:readline'
 import type { Readable } from 'node:stream'
 import type pg from 'pg'
 import { expect } from 'vitest'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { waitUntil } from '../servers/waiting.js'
 
 /** A line that a worker has printed. The fields after `type` depend on it. */
-export interface Line {
+export interface WorkerEvent {
   readonly worker: ChildProcess
   readonly type: string
   readonly key: string
@@ -20,11 +20,11 @@ export interface Line {
   readonly held?: boolean
 }
 
-export const WITHIN_MS = 120_000
+export const WAIT_TIMEOUT_MS = 120_000
 
 export class Fleet {
   readonly workers: ChildProcess[] = []
-  readonly lines: Line[] = []
+  readonly events: WorkerEvent[] = []
   readonly #pool: pg.Pool
   readonly #settings: { readonly name: string }
 
@@ -33,20 +33,20 @@ export class Fleet {
     this.#settings = settings
   }
 
-  async add(settings: object = {}): Promise<ChildProcess> {
+  async startWorker(settings: object = {}): Promise<ChildProcess> {
     const argument = JSON.stringify({ ...this.#settings, ...settings })
     const worker = fork(new URL('programs/worker.mjs', import.meta.url), [argument], {
-      env: { ...process.env, ...fastStart() },
+      env: { ...process.env, ...fastStartEnv() },
       execArgv: [],
       stdio: ['ignore', 'pipe', 'inherit', 'ipc'],
     })
     this.workers.push(worker)
-    createInterface(worker.stdout as Readable).on('line', (text) => this.lines.push({ ...JSON.parse(text), worker }))
-    await this.next('ready', (line) => line.worker === worker)
+    createInterface(worker.stdout as Readable).on('line', (text) => this.events.push({ ...JSON.parse(text), worker }))
+    await this.waitForEvent('ready', (line) => line.worker === worker)
     return worker
   }
 
-  async end(worker: ChildProcess, signal: 'SIGTERM' | 'SIGKILL'): Promise<void> {
+  async stopWorker(worker: ChildProcess, signal: 'SIGTERM' | 'SIGKILL'): Promise<void> {
     expect(worker.exitCode).toBeNull()
     worker.kill(signal)
     expect(await once(worker, 'close')).toEqual(signal === 'SIGTERM' ? [0, null] : [null, signal])
@@ -54,45 +54,48 @@ export class Fleet {
   }
 
   /** Waits for a line that is printed from now on. */
-  next(type: string, matches: (line: Line) => boolean = () => true): Promise<Line> {
-    const from = this.lines.length
-    const find = () => this.lines.slice(from).find((line) => line.type === type && matches(line))
-    return waitUntil(`${this.#settings.name}: a line "${type}" with ${matches}`, find, WITHIN_MS)
+  waitForEvent(type: string, matches: (line: WorkerEvent) => boolean = () => true): Promise<WorkerEvent> {
+    const from = this.events.length
+    const find = () => this.events.slice(from).find((line) => line.type === type && matches(line))
+    return waitUntil(`${this.#settings.name}: a line "${type}" with ${matches}`, find, WAIT_TIMEOUT_MS)
   }
 
   /** Waits until a later holder of the same key has written. */
-  takeover({ key, token }: Line): Promise<Line> {
-    return this.next('written', (line) => line.key === key && line.token > token)
+  waitForTakeover({ key, token }: WorkerEvent): Promise<WorkerEvent> {
+    return this.waitForEvent('written', (line) => line.key === key && line.token > token)
   }
 
   /** Freezes a holder at any moment. Thaws it once a later holder has started, whose writes it may still block. */
   async freezeHolder(): Promise<void> {
-    const { worker, key, token } = await this.next('written')
+    const { worker, key, token } = await this.waitForEvent('written')
     worker.kill('SIGSTOP')
-    const isLater = (line: Line) => line.type === 'started' && line.key === key && line.token > token
-    await waitUntil(`${this.#settings.name}: a later holder`, () => this.lines.findLast(isLater), WITHIN_MS)
+    const isLater = (line: WorkerEvent) => line.type === 'started' && line.key === key && line.token > token
+    await waitUntil(`${this.#settings.name}: a later holder`, () => this.events.findLast(isLater), WAIT_TIMEOUT_MS)
     worker.kill('SIGCONT')
   }
 
   /** Freezes a holder just before a write. Thaws it after a takeover, and waits for that write to have the result. */
   async freezeWriter(result: 'refused' | 'written'): Promise<void> {
-    let frozen: Line
+    let frozen: WorkerEvent
     do {
-      const { worker } = await this.next('written')
+      const { worker } = await this.waitForEvent('written')
       worker.send('freeze')
-      frozen = await this.next('freezing')
+      frozen = await this.waitForEvent('freezing')
     } while (frozen.key === undefined)
-    await this.takeover(frozen)
+    await this.waitForTakeover(frozen)
     // Repeated, because the worker stops itself only after it has printed its line.
     const thawing = setInterval(() => frozen.worker.kill('SIGCONT'), 50).unref()
-    await this.next(result, ({ key, token, n }) => key === frozen.key && token === frozen.token && n === frozen.n)
+    await this.waitForEvent(
+      result,
+      ({ key, token, n }) => key === frozen.key && token === frozen.token && n === frozen.n,
+    )
     clearInterval(thawing)
   }
 
   /** Stops all workers, and compares the table with their output. Returns the kinds of faults that it finds. */
-  async account(): Promise<string[]> {
-    await Promise.all(this.workers.map((worker) => this.end(worker, 'SIGTERM')))
-    const { rows } = await this.#pool.query<Pick<Line, 'key' | 'token' | 'n'> & { process: number }>(
+  async stopAndFindViolations(): Promise<string[]> {
+    await Promise.all(this.workers.map((worker) => this.stopWorker(worker, 'SIGTERM')))
+    const { rows } = await this.#pool.query<Pick<WorkerEvent, 'key' | 'token' | 'n'> & { process: number }>(
       "select name as key, token, process, n from writes where split_part(name, '#', 1) = $1 order by id",
       [this.#settings.name],
     )
@@ -108,7 +111,7 @@ export class Fleet {
       lastRows.set(row.key, row)
     }
     const stored = new Set(rows.map(({ key, token, n }) => `${key} ${token} ${n}`))
-    for (const { type, key, token, n } of this.lines) {
+    for (const { type, key, token, n } of this.events) {
       if (type === 'written' && !stored.has(`${key} ${token} ${n}`)) faults.add('a confirmed write is missing')
       if (type === 'refused' && stored.has(`${key} ${token} ${n}`)) faults.add('a refused write is stored')
     }

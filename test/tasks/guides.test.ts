@@ -7,7 +7,7 @@ import { afterAll, beforeAll, describe, expect, it, type TestContext, vi } from 
 import { root } from '../../scripts/examples/found.js'
 import { createDatabase } from '../../scripts/examples/servers.js'
 import { modulesOf } from '../../scripts/examples/set-up.js'
-import { fastStart } from '../runner/fast-start.js'
+import { fastStartEnv } from '../runner/fast-start.js'
 import { freePort, PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
@@ -35,7 +35,7 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
     for (const [name, code] of Object.entries(modulesOf(page))) writeFileSync(join(cwd, `${name}.mjs`), code)
     const database = await createDatabase(postgres, page, `${example}-${signal}`)
     return async (): Promise<Running> => {
-      const env = { ...process.env, ...fastStart(), ...database, PORT: String(await freePort()) }
+      const env = { ...process.env, ...fastStartEnv(), ...database, PORT: String(await freePort()) }
       const child = spawn(process.execPath, [`${example}.mjs`], { cwd, env, stdio: ['ignore', 'pipe', 'pipe'] })
       let errors = ''
       child.stderr.on('data', (text) => (errors += text))

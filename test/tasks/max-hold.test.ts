@@ -22,7 +22,7 @@ it.each([4_000, MINUTE])(
       await process.wait(maxHoldMs / 8)
       ends.push([lease.signal.reason.reason, lease.held])
     })
-    await cluster.until(() => ends.length === 3, 4 * MINUTE)
+    await cluster.advanceUntil(() => ends.length === 3, 4 * MINUTE)
     expect([ends, troubles()]).toEqual([Array(3).fill(['maxHold', true]), []])
   },
 )
@@ -30,7 +30,7 @@ it.each([4_000, MINUTE])(
 it('with maxHoldMs, every call of a busy partition succeeds, in order and without an abort', async () => {
   const { leases, process } = cluster.start()
   const partitions = leases.partition('orders', { count: 2, maxHoldMs: MINUTE }, untilAborted)
-  await cluster.until(() => partitions.owned.length === 2)
+  await cluster.advanceUntil(() => partitions.owned.length === 2)
   const tokens = new Set<number>()
   const started: number[][] = [[], [], [], [], [], [], [], []]
   const calls: Promise<boolean>[] = []
@@ -45,30 +45,30 @@ it('with maxHoldMs, every call of a busy partition succeeds, in order and withou
     )
     await cluster.advance(500)
   }
-  expect([await cluster.finish(Promise.all(calls)), troubles()]).toEqual([Array(400).fill(false), []])
+  expect([await cluster.advanceUntilSettled(Promise.all(calls)), troubles()]).toEqual([Array(400).fill(false), []])
   expect(started).toEqual(started.map((ofId) => [...ofId].sort((a, b) => a - b)))
   expect(tokens.size).toBeGreaterThanOrEqual(4)
 })
 
 it('a hung call loses its lease at maxHoldMs with a report, and the calls that waited are served', async () => {
   const partitions = cluster.start().leases.partition('orders', { count: 1, maxHoldMs: MINUTE })
-  await cluster.until(() => partitions.owned.length === 1)
+  await cluster.advanceUntil(() => partitions.owned.length === 1)
   void partitions.run('hung', forever)
   await cluster.advance(45_000)
-  expect(await cluster.finish(partitions.run('other', () => 'served'))).toBe('served')
+  expect(await cluster.advanceUntilSettled(partitions.run('other', () => 'served'))).toBe('served')
   expect(cluster.events('lost')).toMatchObject([{ key: 'orders#0', reason: 'maxHold' }])
 })
 
 it('a call that waits for the next term is rejected when the client closes', async () => {
   const { leases, process } = cluster.start()
   const partitions = leases.partition('orders', { count: 1, maxHoldMs: MINUTE })
-  await cluster.until(() => partitions.owned.length === 1)
+  await cluster.advanceUntil(() => partitions.owned.length === 1)
   await cluster.advance(39_000)
   void partitions.run('slow', ({ signal }) => process.wait(9_000, signal))
   await cluster.advance(2_000)
   const waiting = partitions.run('other', () => 'served').catch(({ code }) => code)
-  await cluster.finish(leases.close())
-  expect([await cluster.finish(waiting), process.keepsAlive]).toEqual(['NOT_OWNER', false])
+  await cluster.advanceUntilSettled(leases.close())
+  expect([await cluster.advanceUntilSettled(waiting), process.keepsAlive]).toEqual(['NOT_OWNER', false])
 })
 
 it.each([
@@ -86,7 +86,7 @@ it.each([
   if (kind === 'schedule') leases.schedule('sync', MINUTE, work)
   else leases.elect('sync', work)
   await cluster.advance(5 * MINUTE)
-  await cluster.finish(cluster.start().leases.revoke('sync', { force }))
-  await cluster.until(() => held.length === 2)
+  await cluster.advanceUntilSettled(cluster.start().leases.revoke('sync', { force }))
+  await cluster.advanceUntil(() => held.length === 2)
   expect([held.map((isHeld) => isHeld()), cluster.events('work-overdue').length]).toEqual([[false, true], 1])
 })

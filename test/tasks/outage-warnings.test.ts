@@ -1,7 +1,7 @@
 // What elections and schedules print while their store fails, in virtual time.
 import { beforeEach, expect, it, vi } from 'vitest'
 import { StaleTokenError, StoreError, scheduleEach } from '../../src/index.js'
-import { captureWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 import { Cluster, type Node, untilAborted } from './cluster.js'
 
 const DOWN = { fail: new StoreError('connection refused', { outcome: 'none' }) }
@@ -73,7 +73,7 @@ it('a permanent error is printed for each job', async () => {
 it('no count of permanent errors follows the recovery', async () => {
   node.network.always('any', DENIED)
   node.leases.elect('mailer', untilAborted)
-  await cluster.until(() => linesWith('STORE_FAILING').length > 0)
+  await cluster.advanceUntil(() => linesWith('STORE_FAILING').length > 0)
   node.network.heal()
   await cluster.advance(120_000)
 
@@ -85,7 +85,7 @@ it('work that is overdue while the store hangs is not blamed for ignoring its si
   node.leases.elect('mailer', () => new Promise(() => {}))
   await cluster.advance(100)
   node.network.hang()
-  await cluster.until(() => linesWith('WORK_OVERDUE').length > 0)
+  await cluster.advanceUntil(() => linesWith('WORK_OVERDUE').length > 0)
 
   expect(linesWith('WORK_OVERDUE')[0]).toMatch(
     /: the memory store is failing, and the work for "mailer" is still running .*\. It may be waiting for that server\./,
@@ -110,7 +110,7 @@ it.each([
     throw wrap(new StaleTokenError('orders#0', 7, 9))
   })
   await cluster.advance(30_000)
-  await cluster.finish(orders.stop())
+  await cluster.advanceUntilSettled(orders.stop())
 
   expect(printed).toEqual([
     expect.stringMatching(/has admitted token 9\. This is expected if another process has taken over\.$/),

@@ -2,19 +2,19 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { type ClientOptions, StoreError } from '../../src/index.js'
 import { mergeRecords } from '../../src/stores/quorum/leases/inspect.js'
-import { gate } from '../client/world.js'
-import { captureWarnings } from '../core/printed.js'
+import { createGate } from '../client/fixture.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 import { untilAborted } from './cluster.js'
-import { DAY, MINUTE, SECOND, sinceMidnight } from './health/world.js'
-import { ALL, SplitQuorum } from './split-quorum.js'
+import { DAY, MINUTE, msSinceMidnight, SECOND } from './health/observed-cluster.js'
+import { ALL_NODES, SplitQuorum } from './split-quorum.js'
 
 function setUp(size: number, options: Partial<ClientOptions> = {}) {
   const world = new SplitQuorum(size)
   const minutes: number[] = []
   const worker = (onRun?: () => void) => {
-    const link = world.join(options)
+    const link = world.startClient(options)
     link.leases.schedule('mail', MINUTE, ({ scheduledFor }) => {
-      minutes.push(sinceMidnight(scheduledFor) / MINUTE)
+      minutes.push(msSinceMidnight(scheduledFor) / MINUTE)
       onRun?.()
     })
     return link
@@ -38,7 +38,7 @@ describe('a schedule', () => {
     for (const link of links) {
       link.onWrite = () => {
         link.reached = left.shift() ?? link.reached
-        world.clock.setTimer(8 * SECOND, () => (link.reached = ALL))
+        world.clock.setTimer(8 * SECOND, () => (link.reached = ALL_NODES))
       }
     }
     await world.advance(4 * MINUTE)
@@ -50,15 +50,20 @@ describe('a schedule', () => {
     const { world, minutes, worker } = setUp(size, { prefix: 'app:' })
     worker()
     await world.advance(1.5 * MINUTE)
-    await world.disagreeAbout('app:mail#last')
-    await world.until(() => world.lostWrites === 1)
+    await world.divergeRecord('app:mail#last')
+    await world.advanceUntil(() => world.lostWrites === 1)
     await world.advance(100)
-    expect(world.advice, 'the first write frees a node, which may be enough').toEqual([])
+    expect(world.errorsAdvisingRevoke, 'the first write frees a node, which may be enough').toEqual([])
     await world.advance(1.5 * MINUTE)
     expect(minutes).toEqual([1])
     const message = expect.stringContaining("holdfast revoke 'app:mail#last' --force")
-    expect(world.advice[0]).toMatchObject({ code: 'STORE_ERROR', outcome: 'none', permanent: true, message })
-    await world.revoke('app:mail#last')
+    expect(world.errorsAdvisingRevoke[0]).toMatchObject({
+      code: 'STORE_ERROR',
+      outcome: 'none',
+      permanent: true,
+      message,
+    })
+    await world.forceRevoke('app:mail#last')
     await world.advance(2 * MINUTE)
     expect(minutes.slice(-2)).toEqual([4, 5])
   })
@@ -69,16 +74,16 @@ describe('a schedule', () => {
   ])('with the prefix %s, pause advises to revoke %s once the claims are ten seconds old', async (prefix, word) => {
     const { world, worker } = setUp(3, { prefix })
     const { leases } = worker()
-    await world.finish(leases.runNow('mail'))
+    await world.advanceUntilSettled(leases.runNow('mail'))
     await world.advance(SECOND)
-    await world.disagreeAbout(`${prefix}mail#ctrl`)
-    await expect(world.finish(leases.pause('mail'))).rejects.toThrow('Try again')
+    await world.divergeRecord(`${prefix}mail#ctrl`)
+    await expect(world.advanceUntilSettled(leases.pause('mail'))).rejects.toThrow('Try again')
     await world.advance(10 * SECOND)
-    const { message } = await world.finish(leases.pause('mail').catch((error) => error))
+    const { message } = await world.advanceUntilSettled(leases.pause('mail').catch((error) => error))
     expect(message).toContain(`holdfast revoke ${word} --force`)
     expect(message).not.toContain('secret')
-    await world.revoke(`${prefix}mail#ctrl`)
-    expect(await world.finish(leases.pause('mail'))).toBe(true)
+    await world.forceRevoke(`${prefix}mail#ctrl`)
+    expect(await world.advanceUntilSettled(leases.pause('mail'))).toBe(true)
   })
 
   it.each([3, 5])('on %i healthy nodes, no loser of a race is told to revoke a record', async (size) => {
@@ -87,31 +92,34 @@ describe('a schedule', () => {
     const links = Array.from({ length: 4 }, () => worker())
     for (const action of ['runNow', 'pause', 'resume'] as const) {
       await world.advance(15 * SECOND)
-      await world.finish(Promise.all(links.map(({ leases }) => leases[action]('mail'))))
+      await world.advanceUntilSettled(Promise.all(links.map(({ leases }) => leases[action]('mail'))))
     }
-    expect([world.lostWrites > 0, world.advice]).toEqual([true, []])
+    expect([world.lostWrites > 0, world.errorsAdvisingRevoke]).toEqual([true, []])
   })
 
   it('a first write that arrives long after that of a rival is only a lost race', async () => {
     const { world, worker } = setUp(3)
     const { leases } = worker()
     await world.advance(SECOND)
-    const slow = world.join({ ttlMs: 10 * MINUTE, callTimeoutMs: MINUTE })
+    const slow = world.startClient({ ttlMs: 10 * MINUTE, callTimeoutMs: MINUTE })
     slow.onWrite = () => new Promise<void>((resolve) => world.clock.setTimer(15 * SECOND, resolve))
-    expect(await world.finish(Promise.all([slow.leases.pause('mail'), leases.pause('mail')]))).toEqual([false, true])
+    expect(await world.advanceUntilSettled(Promise.all([slow.leases.pause('mail'), leases.pause('mail')]))).toEqual([
+      false,
+      true,
+    ])
   })
 
   it('a pause succeeds after a refusal by a short lock of the same key', async () => {
     const { world, worker } = setUp(3)
     worker()
     await world.advance(SECOND)
-    const operator = world.join()
+    const operator = world.startClient()
     operator.onWrite = async () => {
       operator.onWrite = undefined
       for (const [index, node] of world.nodes.entries())
         await node.acquire({ key: 'mail#ctrl', claim: `lock-${index}`, holder: 'other', ttlMs: 100 })
     }
-    expect(await world.finish(operator.leases.pause('mail'))).toBe(true)
+    expect(await world.advanceUntilSettled(operator.leases.pause('mail'))).toBe(true)
   })
 
   it('without a majority, a record has the data of the highest token, and the most frequent claim', async () => {
@@ -132,16 +140,16 @@ describe('a schedule', () => {
 
   it("a frozen worker's outdated write with the highest token repeats no run", async () => {
     const { world, minutes, worker } = setUp(3)
-    const thawed = gate()
+    const thawed = createGate()
     const frozen = worker(() => void Object.assign(frozen, { reached: '', onWrite: () => thawed.promise }))
-    await world.until(() => minutes.length === 1)
+    await world.advanceUntil(() => minutes.length === 1)
     const second = worker(() => {
-      second.onWrite = () => world.dieAfter(second, '1')
+      second.onWrite = () => world.disconnectAfterWrite(second, '1')
     })
     second.reached = '12'
-    await world.until(() => minutes.length === 2)
+    await world.advanceUntil(() => minutes.length === 2)
     await world.advance(100)
-    world.dieAfter(frozen, '0')
+    world.disconnectAfterWrite(frozen, '0')
     thawed.open()
     await world.advance(4 * SECOND)
     const records = await Promise.all(world.nodes.map((node) => node.inspect('mail#last')))
@@ -160,7 +168,7 @@ describe('a schedule', () => {
     await world.advance(MINUTE)
     link.onWrite = () => Object.assign(link, { reached: '1', onWrite: undefined })
     await world.advance(MINUTE)
-    link.reached = ALL
+    link.reached = ALL_NODES
     await world.advance(2 * MINUTE)
     expect(minutes.slice(-2)).toEqual([4, 5])
   })
@@ -169,7 +177,7 @@ describe('a schedule', () => {
 describe.each([3, 5])('on %i nodes', (size) => {
   it('leaders follow each other through a network split, although the nodes disagree about past terms', async () => {
     const world = new SplitQuorum(size)
-    const links = [world.join(), world.join()]
+    const links = [world.startClient(), world.startClient()]
     const terms: { token: number; leaders: number }[] = []
     const tasks = links.map(({ leases }) =>
       leases.elect('mailer', (lease) => {
@@ -178,22 +186,24 @@ describe.each([3, 5])('on %i nodes', (size) => {
       }),
     )
     await world.advance(SECOND)
-    await world.disagreeAbout('mailer#terms')
+    await world.divergeRecord('mailer#terms')
     await world.advance(11 * SECOND)
     const majority = Math.ceil(size / 2)
     for (const count of [2, 3]) {
       for (const [index, link] of links.entries())
-        link.reached = tasks[index]?.lease?.held ? ALL.slice(majority) : ALL.slice(0, majority)
-      await world.until(() => terms.length === count)
+        link.reached = tasks[index]?.lease?.held ? ALL_NODES.slice(majority) : ALL_NODES.slice(0, majority)
+      await world.advanceUntil(() => terms.length === count)
     }
-    for (const link of links) link.reached = ALL
-    await world.finish(Promise.all(tasks.map((task) => task.stop())))
+    for (const link of links) link.reached = ALL_NODES
+    await world.advanceUntilSettled(Promise.all(tasks.map((task) => task.stop())))
     const tokens = terms.map(({ token }) => token)
     expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b))
-    expect([terms.map(({ leaders }) => leaders), world.advice]).toEqual([[1, 1, 1], []])
+    expect([terms.map(({ leaders }) => leaders), world.errorsAdvisingRevoke]).toEqual([[1, 1, 1], []])
   })
 
   it('partitions are rejected, so the nodes can never disagree about a plan', () => {
-    expect(() => new SplitQuorum(size).join().leases.partition('orders', { count: 2 })).toThrow('must support limit')
+    expect(() => new SplitQuorum(size).startClient().leases.partition('orders', { count: 2 })).toThrow(
+      'must support limit',
+    )
   })
 })

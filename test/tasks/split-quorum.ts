@@ -4,9 +4,9 @@ import { memoryStore } from '../../src/stores/memory/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
 import { type Fault, faultyStore, seededRandom } from '../../src/testing/index.js'
 import { Cluster } from './cluster.js'
-import { DAY } from './health/world.js'
+import { DAY } from './health/observed-cluster.js'
 
-export const ALL = '01234'
+export const ALL_NODES = '01234'
 
 export interface Link {
   /** The numbers of the nodes that respond, such as `'02'`. */
@@ -28,9 +28,9 @@ export class SplitQuorum extends Cluster {
     this.nodes = Array.from({ length: size }, () => memoryStore({ clock: this.clock }))
   }
 
-  join(options: Partial<ClientOptions> = {}): Link & { leases: OperatorClient } {
+  startClient(options: Partial<ClientOptions> = {}): Link & { leases: OperatorClient } {
     const { clock } = this
-    const link: Link = { reached: ALL }
+    const link: Link = { reached: ALL_NODES }
     const faultOf = (index: number): Fault =>
       link.reached.includes(String(index)) ? { delayBeforeMs: this.#random.unit() ** 3 * this.lagMs } : this.outage
     const nodes = this.nodes.map((node, index) => faultyStore(node, { clock, faults: () => faultOf(index) }))
@@ -50,13 +50,13 @@ export class SplitQuorum extends Cluster {
   }
 
   /** Lets the write that is about to be sent reach these nodes, and then cuts its process off for good. */
-  dieAfter(link: Link, reached: string): void {
+  disconnectAfterWrite(link: Link, reached: string): void {
     Object.assign(link, { reached, onWrite: undefined })
     this.clock.setTimer(1, () => (link.reached = ''))
   }
 
   /** Gives each node a version of its own of the record, as writes that failed halfway do. */
-  async disagreeAbout(key: string): Promise<void> {
+  async divergeRecord(key: string): Promise<void> {
     for (const [index, node] of this.nodes.entries()) {
       const record = await node.inspect(key)
       if (record === null) throw new Error(`node ${index} has no record of ${key}`)
@@ -65,12 +65,12 @@ export class SplitQuorum extends Cluster {
     }
   }
 
-  revoke(key: string): Promise<unknown> {
-    return this.finish(this.join().leases.revoke(key, { force: true }))
+  forceRevoke(key: string): Promise<unknown> {
+    return this.advanceUntilSettled(this.startClient().leases.revoke(key, { force: true }))
   }
 
   /** The reported errors that advise a revocation. */
-  get advice(): unknown[] {
+  get errorsAdvisingRevoke(): unknown[] {
     return this.events('work-failed').flatMap(({ cause }) => (/revoke/.test(String(cause)) ? [cause] : []))
   }
 }

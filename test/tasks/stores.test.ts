@@ -37,9 +37,9 @@ import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import * as waiting from '../servers/waiting.js'
-import { clientOf } from '../stores/kubernetes/client-node.js'
-import { skewed } from '../stores/kubernetes/virtual.js'
-import { keyOf, listOf } from '../ui/answers.js'
+import { createOfficialClient } from '../stores/kubernetes/client-node.js'
+import { createSkewedClock } from '../stores/kubernetes/virtual-api.js'
+import { fetchKeyView, fetchListView } from '../ui/requests.js'
 import { untilAborted } from './cluster.js'
 
 /** Dozens of tests share this process, so each is slow on a busy machine. */
@@ -106,7 +106,7 @@ const STORES: Record<string, () => Promise<() => LeaseStore>> = {
   async kubernetes() {
     const server = kept(await KubernetesServer.start(), stop)
     const { token } = await server.namespace('tasks')
-    const { api, watch } = clientOf(server, token)
+    const { api, watch } = createOfficialClient(server, token)
     return () => kubernetesStore(api, { namespace: 'tasks', watch })
   },
   async quorum() {
@@ -348,7 +348,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
           store: firstStore,
           closeStore: false,
           ...TIMES,
-          clock: skewed(systemClock, { aheadMs }),
+          clock: createSkewedClock(systemClock, { aheadMs }),
           onEvent: (event) => void (event.type === 'clock-skew' && skews.push(event.skewMs)),
         })
         const before = times.length
@@ -396,12 +396,12 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     // The page pauses for many times the duration of a slow listing, so its first listings must find the schedule.
     await waitUntil('the schedule', async () => (await c.inspect('shown/job')).schedule)
     const rows = await waitUntil('both rows', async () => {
-      const { rows } = await listOf(ui, { search: 'shown/' })
+      const { rows } = await fetchListView(ui, { search: 'shown/' })
       return rows[0]?.waiting?.count === standbys && rows[1]?.schedule && rows
     })
     expect(rows).toMatchObject([{ kind: 'leader', holders: [{ holder: 'a' }] }, { kind: 'schedule' }])
     await leader.stop()
-    const terms = async () => (await keyOf(ui, 'shown/leader')).row.terms
+    const terms = async () => (await fetchKeyView(ui, 'shown/leader')).row.terms
     await waitUntil('the next term', async () => (await terms()).length === 2)
     expect(await terms()).toMatchObject([{ holder: 'a', end: { how: 'released' } }, { holder: 'b' }])
     await Promise.all(others.map(stop))

@@ -1,7 +1,7 @@
 // The warnings of failing tasks, in virtual time.
 import { beforeEach, expect, it } from 'vitest'
 import { StoreError, scheduleEach } from '../../src/index.js'
-import { captureWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/capture-warnings.js'
 import { Cluster, type Node, untilAborted } from './cluster.js'
 
 let cluster: Cluster
@@ -54,7 +54,7 @@ it('an election does not blame its work for a rejected login, and tries again as
     'HOLDFAST_WORK_FAILED: Holdfast could not coordinate "mailer": login rejected. Holdfast will try again.',
   ])
   node.network.heal()
-  await cluster.until(() => task.lease)
+  await cluster.advanceUntil(() => task.lease)
 })
 
 it('a leader that fails while it is stopping promises no retry', async () => {
@@ -64,7 +64,7 @@ it('a leader that fails while it is stopping promises no retry', async () => {
     throw new Error('could not flush')
   })
   await cluster.advance(100)
-  await cluster.finish(task.stop())
+  await cluster.advanceUntilSettled(task.stop())
   expect(printed).toEqual(['HOLDFAST_WORK_FAILED: the work for "mailer" failed: could not flush. Fix the cause.'])
 })
 
@@ -73,7 +73,7 @@ it('a schedule prints only the cause of an unsent read, and its event keeps the 
   const error = new StoreError('an inspection was not sent: no route', { outcome: 'none' })
   node.network.always('any', { fail: error })
   node.leases.schedule('report', '* * * * *', () => {})
-  await cluster.until(() => printed.length > 0)
+  await cluster.advanceUntil(() => printed.length > 0)
   expect(printed).toEqual([
     'HOLDFAST_WORK_FAILED: Holdfast could not coordinate "report": no route. Holdfast will try again.',
   ])

@@ -4,7 +4,7 @@ import { ClosedError, createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { connectionAdvice, statementError } from '../../src/stores/shared/sql/failure.js'
 import { findProblems } from '../../src/ui/index.js'
-import { MINUTE, ObservedCluster, SECOND } from '../tasks/health/world.js'
+import { MINUTE, ObservedCluster, SECOND } from '../tasks/health/observed-cluster.js'
 
 const QUIET = { onEvent() {} }
 
@@ -12,10 +12,10 @@ it('findProblems returns the most urgent problem first, with the prefix in its c
   const world = new ObservedCluster()
   const start = (prefix = 'app/') => world.start({ ...QUIET, prefix }).leases
   start().schedule('report', '1 * * * *', () => Promise.reject(new Error('broken')))
-  await world.finish(Promise.all([start().acquire('stuck'), start().acquire('long')]))
+  await world.advanceUntilSettled(Promise.all([start().acquire('stuck'), start().acquire('long')]))
   void start().acquire('stuck', { waitMs: Number.POSITIVE_INFINITY })
   await world.advanceTo(6 * MINUTE)
-  expect(await world.finish(findProblems(start()))).toStrictEqual([
+  expect(await world.advanceUntilSettled(findProblems(start()))).toStrictEqual([
     { name: 'Key stuck', key: 'stuck', detail: expect.stringContaining('1 caller waiting') },
     {
       name: 'Run failed',
@@ -24,7 +24,7 @@ it('findProblems returns the most urgent problem first, with the prefix in its c
       command: 'holdfast run-now app/report --scheduled-for 2026-01-01T00:01:00.000Z',
     },
   ])
-  expect(await world.finish(findProblems(start('other/')))).toEqual([])
+  expect(await world.advanceUntilSettled(findProblems(start('other/')))).toEqual([])
   // The key `long` is not watched for a caller.
   expect(world.time.nowMs).toBeLessThan(6 * MINUTE + SECOND)
 })
@@ -36,7 +36,7 @@ it.each(['error', 'hang'] as const)(
     const { leases, network } = world.start(QUIET)
     if (fault === 'hang') network.hang()
     else network.always('any', { dropBefore: 'error' })
-    expect(await world.finish(findProblems(leases))).toEqual([
+    expect(await world.advanceUntilSettled(findProblems(leases))).toEqual([
       { name: 'Store down', key: '', detail: expect.any(String) },
     ])
     expect(world.time.nowMs).toBeLessThan(15 * SECOND)
@@ -67,7 +67,7 @@ it('findProblems rejects an object that is no client, and a client that is close
   const [before, during] = [world.start(QUIET), world.start(QUIET)]
   during.network.hang()
   const found = findProblems(during.leases).catch((error: unknown) => error)
-  await world.finish(Promise.all([before.leases.close(), during.leases.close()]))
-  expect(await world.finish(found)).toBeInstanceOf(ClosedError)
-  await expect(world.finish(findProblems(before.leases))).rejects.toBeInstanceOf(ClosedError)
+  await world.advanceUntilSettled(Promise.all([before.leases.close(), during.leases.close()]))
+  expect(await world.advanceUntilSettled(found)).toBeInstanceOf(ClosedError)
+  await expect(world.advanceUntilSettled(findProblems(before.leases))).rejects.toBeInstanceOf(ClosedError)
 })

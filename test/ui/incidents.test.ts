@@ -9,12 +9,12 @@ import { createLeases } from '../../src/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
 import type { ProblemName } from '../../src/tasks/health/problem-names.js'
 import { createDashboard, createUiHandler } from '../../src/ui/create-ui.js'
-import { bundled } from '../bundled.js'
+import { bundleProgram } from '../bundle-program.js'
 import { createWorkspace } from '../cli/harness.js'
 import { RedisServer } from '../servers/redis.js'
 import { realSleep, waitUntil } from '../servers/waiting.js'
-import { keyOf } from './answers.js'
 import { newPage } from './browser.js'
+import { fetchKeyView } from './requests.js'
 
 /** Opens the web UI with short thresholds, and starts one process for each fault. */
 async function stage(...faults: string[]) {
@@ -32,7 +32,7 @@ async function stage(...faults: string[]) {
     client.disconnect()
     await redis.stop()
   })
-  const [at, program] = [createWorkspace(), await bundled(new URL('programs/incident.ts', import.meta.url))]
+  const [at, program] = [createWorkspace(), await bundleProgram(new URL('programs/incident.ts', import.meta.url))]
   at.env.HOLDFAST_STORE = `redis://127.0.0.1:${redis.port}`
   const processes = new Map(faults.map((name) => [name, at.spawn(process.execPath, [program, name, `${redis.port}`])]))
   await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
@@ -94,7 +94,7 @@ it.runIf(process.env.HOLDFAST_SOAK)(
   async () => {
     const { page, ui, processes } = await stage('failing', 'frozen')
     const waitFor = (key: string, text: string) =>
-      waitUntil(text, () => realSleep(100).then(async () => JSON.stringify(await keyOf(ui, key)).includes(text)))
+      waitUntil(text, () => realSleep(100).then(async () => JSON.stringify(await fetchKeyView(ui, key)).includes(text)))
     await waitFor('report', 'Run failed')
     processes.get('failing')?.kill('SIGKILL')
     await page

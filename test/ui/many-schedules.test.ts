@@ -4,9 +4,9 @@ import type { Page } from 'playwright-core'
 import { expect, it } from 'vitest'
 import { scheduleEach } from '../../src/index.js'
 import { untilAborted } from '../tasks/cluster.js'
-import { listOf } from './answers.js'
 import { expectAccessible } from './browser.js'
-import { world } from './world.js'
+import { createUiFixture } from './fixture.js'
+import { fetchListView } from './requests.js'
 
 async function look(page: Page, name: string): Promise<void> {
   for (const [width, colorScheme] of [
@@ -24,7 +24,7 @@ async function look(page: Page, name: string): Promise<void> {
 const fail = () => Promise.reject(new Error('the API is down'))
 
 it('beside 2,000 schedules, the first screen has one line for their failures, a lock and partitions', async () => {
-  const { clock, leases, open } = world()
+  const { clock, leases, open } = createUiFixture()
   const list = () => Array.from({ length: 2_000 }, (_, id) => ({ id, cron: id < 120 ? '10 * * * * *' : '@daily' }))
   await clock.advanceUntil(scheduleEach(leases, 'sync', { list }, fail).refresh())
   leases.schedule('report', 10_000, fail)
@@ -50,9 +50,9 @@ it('beside 2,000 schedules, the first screen has one line for their failures, a 
 })
 
 it('a timeline marks the failed runs with a cross, and a folded line opens from the keyboard', async () => {
-  const { clock, leases, ui, open } = world()
+  const { clock, leases, ui, open } = createUiFixture()
   let runs = 0
-  await listOf(ui)
+  await fetchListView(ui)
   leases.schedule('sync:1', 10_000, async () => {
     await new Promise<void>((resolve) => clock.setTimer(runs < 2 ? 3_000 : 0, resolve))
     if (++runs % 2 === 1) await fail()
@@ -74,7 +74,7 @@ it('a timeline marks the failed runs with a cross, and a folded line opens from 
 })
 
 it('the list and the page of a schedule give the time of its next attempt, and say when a run waits for a permit', async () => {
-  const { clock, leases, open } = world()
+  const { clock, leases, open } = createUiFixture()
   const retryFailed = () => 20_000
   leases.schedule('report', '1 * * * *', { retryFailed }, fail)
   const list = () => [1, 2, 3].map((id) => ({ id, cron: id < 3 ? '1 * * * *' : '@daily' }))
@@ -98,7 +98,7 @@ it('the list and the page of a schedule give the time of its next attempt, and s
 })
 
 it('the problem of a set leads to a page with its ids and advice, and its record never shows as a lock', async () => {
-  const { clock, leases, ui, open } = world()
+  const { clock, leases, ui, open } = createUiFixture()
   const bad = Array.from({ length: 20 }, (_, id) => ({ id: `tenant-${id}`, cron: '@daily', timezone: '' }))
   const rows = [{ id: 'good', cron: '@daily' }, ...bad]
   scheduleEach(leases, 'sync', { list: () => rows }, () => {})
@@ -115,7 +115,7 @@ it('the problem of a set leads to a page with its ids and advice, and its record
   await look(page, 'set')
   rows.length = 1
   await clock.advance(120_000)
-  expect(await clock.advanceUntil(listOf(ui, { search: 'sync' }))).toMatchObject({
+  expect(await clock.advanceUntil(fetchListView(ui, { search: 'sync' }))).toMatchObject({
     problems: [],
     rows: [{ key: 'sync:good' }],
   })

@@ -4,7 +4,7 @@ import { createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { createUi } from '../../src/ui/index.js'
-import { ask } from './answers.js'
+import { requestUi } from './requests.js'
 
 it.each([
   [{ host: 'shop.test' }, 200],
@@ -15,6 +15,10 @@ it.each([
   const leases = createLeases({ store: memoryStore({ clock }), clock })
   onTestFinished(() => clock.advanceUntil(leases.close()))
   const headers = { ...forwarded, origin: 'http://shop.test', 'x-holdfast-action': 'stop' }
-  const response = ask(createUi({ leases, actions: true }), { key: 'report', token: '1' }, { method: 'POST', headers })
+  const response = requestUi(
+    createUi({ leases, actions: true }),
+    { key: 'report', token: '1' },
+    { method: 'POST', headers },
+  )
   expect((await clock.advanceUntil(response)).status).toBe(status)
 })

@@ -3,14 +3,14 @@ import type { Page } from 'playwright-core'
 import { expect, it, vi } from 'vitest'
 import { createLeases } from '../../src/index.js'
 import { untilAborted } from '../tasks/cluster.js'
-import { keyOf } from './answers.js'
-import { world } from './world.js'
+import { createUiFixture } from './fixture.js'
+import { fetchKeyView } from './requests.js'
 
 const fail = () => Promise.reject(new Error('the API is down'))
 const tablesOf = (page: Page): Promise<string[]> => page.locator('th:first-child').allTextContents()
 
 it('the shares of partitions stand under "Held by", and nothing under the heading of the timelines', async () => {
-  const { clock, store, open } = world()
+  const { clock, store, open } = createUiFixture()
   for (const holder of ['a', 'b', 'c', 'd', 'e', 'f'])
     createLeases({ store, clock, holder }).partition('orders', { count: 12 }, untilAborted)
   await clock.advance(120_000)
@@ -21,7 +21,7 @@ it('the shares of partitions stand under "Held by", and nothing under the headin
 })
 
 it('a stuck key shows that it is being renewed, and counts down only when the page cannot tell', async () => {
-  const { clock, store, leases, open } = world()
+  const { clock, store, leases, open } = createUiFixture()
   await leases.acquire('invoice:42', { ttlMs: 30_000 })
   void createLeases({ store, clock, onEvent() {} }).acquire('invoice:42', { waitMs: 3_600_000 })
   await clock.advance(400_000)
@@ -42,10 +42,10 @@ it('a stuck key shows that it is being renewed, and counts down only when the pa
 })
 
 it('a lease counts as being renewed from its first renewal, until a renewal is late or it is revoked', async () => {
-  const { clock, store, leases, ui } = world()
+  const { clock, store, leases, ui } = createUiFixture()
   const isRenewedAfter = async (ms: number, key: string): Promise<boolean | undefined> => {
     await clock.advance(ms)
-    return (await clock.advanceUntil(keyOf(ui, key))).lease?.isBeingRenewed
+    return (await clock.advanceUntil(fetchKeyView(ui, key))).lease?.isBeingRenewed
   }
   for (const key of ['late', 'revoked']) await leases.acquire(key, { ttlMs: 100_000 })
   expect(await isRenewedAfter(1_000, 'late')).toBe(false)
@@ -57,7 +57,7 @@ it('a lease counts as being renewed from its first renewal, until a renewal is l
 })
 
 it('the tables keep their order when a run fails and the list grows, and only a list that opens long starts with the shorter', async () => {
-  const { clock, leases, open } = world()
+  const { clock, leases, open } = createUiFixture()
   leases.elect('mailer', untilAborted)
   leases.schedule('report', 10_000, fail)
   await clock.advance(1_000)
@@ -74,7 +74,7 @@ it('the tables keep their order when a run fails and the list grows, and only a 
 })
 
 it("on a phone, the header names the store, and each table's times have their headings", async () => {
-  const { clock, leases, open } = world()
+  const { clock, leases, open } = createUiFixture()
   leases.elect('mailer', untilAborted)
   leases.schedule('report', 10_000, () => {})
   await clock.advance(15_000)
@@ -90,7 +90,7 @@ it("on a phone, the header names the store, and each table's times have their he
 })
 
 it('the advice on a failed run warns of running twice, in words that also suit a shell job', async () => {
-  const { clock, leases, open } = world()
+  const { clock, leases, open } = createUiFixture()
   leases.schedule('report', 10_000, fail)
   await clock.advance(15_000)
   const page = await open()

@@ -9,7 +9,7 @@ import { StoreHistory } from '../../src/ui/history.js'
 import { createUi } from '../../src/ui/index.js'
 import { captureWarningsWithCode } from '../core/expected-warnings.js'
 import { untilAborted } from '../tasks/cluster.js'
-import { ask, keyOf, listOf } from './answers.js'
+import { fetchKeyView, fetchListView, requestUi } from './requests.js'
 
 function world(actions = false) {
   const clock = new VirtualClock()
@@ -38,13 +38,13 @@ function world(actions = false) {
   const watch = async (ms: number): Promise<string[]> => {
     const seen = new Set<string>()
     for (let leftMs = ms; leftMs > 0; leftMs -= 2_000) {
-      await listOf(ui)
+      await fetchListView(ui)
       await clock.advance(Math.min(leftMs, 2_000))
-      for (const { name, key } of (await listOf(ui)).problems) seen.add(`${name} ${key}`)
+      for (const { name, key } of (await fetchListView(ui)).problems) seen.add(`${name} ${key}`)
     }
     return [...seen]
   }
-  const endings = async (key: string) => (await keyOf(ui, key)).row.terms.map(({ end }) => end?.how)
+  const endings = async (key: string) => (await fetchKeyView(ui, key)).row.terms.map(({ end }) => end?.how)
   return { clock, store, list, inspect, own, ui, client, watch, endings, pause }
 }
 
@@ -82,7 +82,7 @@ describe('the history', () => {
     await clock.advanceUntil(second.stop())
     await watch(4_000)
     const near = (ms: number) => expect.toSatisfy((shownMs: number) => Math.abs(shownMs - ms) < 1_000)
-    expect((await keyOf(ui, 'mailer')).row.terms).toMatchObject([
+    expect((await fetchKeyView(ui, 'mailer')).row.terms).toMatchObject([
       { startMs: starts[0], end: { how: 'stopped-renewing', atMs: near(expiryMs) } },
       { startMs: near(Number(starts[1])), end: { how: 'released', atMs: near(stopMs) } },
     ])
@@ -97,7 +97,7 @@ describe('the history', () => {
     for (let i = 0; i < 12; i++) await a.hold('key', () => {})
     const last = await a.acquire('key')
     await watch(2_000)
-    expect((await keyOf(ui, 'key')).row.terms.map(({ unseen }) => unseen)).toEqual([0, 12])
+    expect((await fetchKeyView(ui, 'key')).row.terms.map(({ unseen }) => unseen)).toEqual([0, 12])
     await clock.advance(3_700_000)
     await last.release()
     await clock.advance(60_000)
@@ -147,14 +147,14 @@ describe('problems', () => {
     }
     expect(await watch(296_000)).toEqual([])
     expect(await watch(30_000)).toEqual(['Key stuck invoice:42'])
-    expect((await listOf(ui)).counts).toEqual({ lease: 2, leader: 1, schedule: 0, partition: 0 })
+    expect((await fetchListView(ui)).counts).toEqual({ lease: 2, leader: 1, schedule: 0, partition: 0 })
   })
 
   it('an election has no leader after a minute, and one whose leaders return keeps changing', async () => {
     const { client, watch, pause, ui } = world()
     const task = client('a').elect('mailer', { meta: 'address' }, untilAborted)
     await watch(4_000)
-    expect((await keyOf(ui, 'mailer')).lease?.meta).toBe('"address"')
+    expect((await fetchKeyView(ui, 'mailer')).lease?.meta).toBe('"address"')
     await task.stop()
     expect(await watch(56_000)).toEqual([])
     expect(await watch(6_000)).toEqual(['No leader mailer'])
@@ -171,13 +171,13 @@ describe('problems', () => {
     a.crash()
     await watch(100_000)
     const detail = 'No owner: 4 of 4 partitions. No process is running these partitions.'
-    expect((await listOf(ui)).problems).toContainEqual({ name: 'No owner', key: 'orders', detail })
+    expect((await fetchListView(ui)).problems).toContainEqual({ name: 'No owner', key: 'orders', detail })
   })
 
   it('a free key that no listing has shown names its last holder, with one inspection for 50 browsers', async () => {
     const { client, ui, inspect } = world()
     await client('a').hold('mailer', () => {})
-    const views = await Promise.all(Array.from({ length: 50 }, () => keyOf(ui, 'mailer')))
+    const views = await Promise.all(Array.from({ length: 50 }, () => fetchKeyView(ui, 'mailer')))
     expect(new Set(views.map(({ lastHolder }) => lastHolder))).toEqual(new Set(['a']))
     expect(inspect).toHaveBeenCalledTimes(1)
   })
@@ -190,7 +190,7 @@ describe('problems', () => {
     expect(await watch(20_000)).toEqual([])
     a.crash()
     expect(await watch(20_000)).toEqual(['Renewals late mailer'])
-    expect((await keyOf(ui, 'import')).row.terms[0]?.unrenewedMs).toBeGreaterThan(22_500)
+    expect((await fetchKeyView(ui, 'import')).row.terms[0]?.unrenewedMs).toBeGreaterThan(22_500)
   })
 
   it('a schedule shows its last and next run, and a missed one after a minute', async () => {
@@ -198,13 +198,13 @@ describe('problems', () => {
     const a = client('a')
     a.schedule('report', 60_000, () => pause(3_000))
     expect(await watch(130_000)).toEqual([])
-    const { rows, nowMs } = await listOf(ui)
+    const { rows, nowMs } = await fetchListView(ui)
     expect(rows).toMatchObject([
       { key: 'report', kind: 'schedule', schedule: { lastRun: { holder: 'a', durationMs: 3_000, outcome: 'ok' } } },
     ])
     a.crash()
     expect(await watch((rows[0]?.schedule?.nextMs ?? 0) - nowMs + 64_000)).toEqual(['Run missed report'])
-    expect((await listOf(ui)).problems[0]).not.toHaveProperty('command')
+    expect((await fetchListView(ui)).problems[0]).not.toHaveProperty('command')
   })
 
   it('a run that fails, hangs or is cut off is named', async () => {
@@ -216,7 +216,7 @@ describe('problems', () => {
       b.crash()
       return pause(999_000)
     })
-    const details = async () => (await listOf(ui)).problems.map(({ key, detail }) => `${key}: ${detail}`)
+    const details = async () => (await fetchListView(ui)).problems.map(({ key, detail }) => `${key}: ${detail}`)
     await watch(100_000)
     expect(await details()).toEqual([
       expect.stringMatching(/^dies: The last run was interrupted on b/),
@@ -226,9 +226,9 @@ describe('problems', () => {
     expect(await details()).toContainEqual(
       expect.stringMatching(/^hangs: A run was due \d+ s ago, but the previous run is still in progress on a/),
     )
-    const hung = (await listOf(ui)).problems.find(({ key }) => key === 'hangs')
+    const hung = (await fetchListView(ui)).problems.find(({ key }) => key === 'hangs')
     expect(hung?.command).toMatch(/^holdfast run-now shop\/hangs --scheduled-for \S+Z$/)
-    const { task, row } = await keyOf(ui, 'fails')
+    const { task, row } = await fetchKeyView(ui, 'fails')
     expect(row.terms).toHaveLength(3)
     expect(task).toMatchObject({ failuresInARow: 3, runs: Array(3).fill({ outcome: 'failed', error: 'Error: no' }) })
   })
@@ -241,7 +241,7 @@ describe('problems', () => {
       if (++runs === 2) throw new Error('no')
     })
     await watch(166_000)
-    const outcomes = (await keyOf(ui, 'report')).row.terms.map(({ run }) => run?.outcome)
+    const outcomes = (await fetchKeyView(ui, 'report')).row.terms.map(({ run }) => run?.outcome)
     expect(outcomes).toEqual(['ok', 'failed', ...Array(14).fill('ok')])
   })
 
@@ -253,7 +253,7 @@ describe('problems', () => {
       if (++runs === 6) throw new Error('no')
     })
     await watch(3_100)
-    const { row, task } = await keyOf(ui, 'report')
+    const { row, task } = await fetchKeyView(ui, 'report')
     const recorded = task?.kind === 'schedule' ? task.runs.map(({ outcome }) => outcome).reverse() : []
     expect(recorded).toContain('failed')
     expect(row.terms.map(({ run }) => run?.outcome)).toEqual(recorded)
@@ -272,8 +272,8 @@ describe('problems', () => {
     await clock.advanceUntil(set.refresh())
     await clock.advance(5_000)
     expect(await watch(4_000)).toEqual([])
-    expect((await keyOf(ui, 'sync:1')).row.schedule).toMatchObject({ isRemoved: true })
-    expect((await keyOf(ui, 'slow#permits')).row).toMatchObject({ waiting: { count: 1 }, problems: [] })
+    expect((await fetchKeyView(ui, 'sync:1')).row.schedule).toMatchObject({ isRemoved: true })
+    expect((await fetchKeyView(ui, 'slow#permits')).row).toMatchObject({ waiting: { count: 1 }, problems: [] })
     expect(warnings).toEqual([expect.stringContaining('the set "sync" is empty')])
   })
 
@@ -286,7 +286,7 @@ describe('problems', () => {
       yield await new Promise<never>(() => {})
     })
     await clock.advance(10_000)
-    const view = await clock.advanceUntil(listOf(ui))
+    const view = await clock.advanceUntil(fetchListView(ui))
     expect(view).toMatchObject({ problems: [{ name: 'Store down' }], rows: [{ key: 'key' }] })
   })
 })
@@ -300,7 +300,9 @@ describe('the cost for the store', () => {
     expect(list).toHaveBeenCalledTimes(21)
     for (let i = 0; i < 40; i++) {
       await clock.advance(500)
-      await Promise.all(Array.from({ length: 50 }, (_, n) => (n % 2 ? listOf(ui) : keyOf(ui, `key:${n}`))))
+      await Promise.all(
+        Array.from({ length: 50 }, (_, n) => (n % 2 ? fetchListView(ui) : fetchKeyView(ui, `key:${n}`))),
+      )
     }
     expect(list).toHaveBeenCalledTimes(41)
     await clock.advance(3_700_000)
@@ -316,11 +318,11 @@ describe('the cost for the store', () => {
       await pause(500)
       yield* store.list(options)
     })
-    for (let i = 0; i < 102; i++) await Promise.all([listOf(ui), clock.advance(1_000)])
+    for (let i = 0; i < 102; i++) await Promise.all([fetchListView(ui), clock.advance(1_000)])
     expect(list).toHaveBeenCalledTimes(3 + 9)
     await client('a').acquire('new')
-    expect((await listOf(ui)).rows).toEqual([])
-    expect((await keyOf(ui, 'new')).row.holders).toMatchObject([{ holder: 'a' }])
+    expect((await fetchListView(ui)).rows).toEqual([])
+    expect((await fetchKeyView(ui, 'new')).row.holders).toMatchObject([{ holder: 'a' }])
   })
 })
 
@@ -334,12 +336,12 @@ it('the first listing starts with the request for the page, and its first 1,000 
       yield record
     }
   })
-  await ask(ui, {}, { headers: { 'sec-fetch-site': 'cross-site' } })
+  await requestUi(ui, {}, { headers: { 'sec-fetch-site': 'cross-site' } })
   expect(list).toHaveBeenCalledTimes(0)
-  await ask(ui, {})
+  await requestUi(ui, {})
   expect(list).toHaveBeenCalledTimes(1)
   const state = async () => {
-    const { polledMs, matches } = await listOf(ui)
+    const { polledMs, matches } = await fetchListView(ui)
     await clock.advance(500)
     return `${matches} ${polledMs === undefined ? 'so far' : 'in all'}`
   }
@@ -352,9 +354,10 @@ it('the list has the first 100 keys of the prefix, and finds others by key or pr
   const a = client('a')
   for (let i = 0; i < 150; i++) await a.acquire(`invoice#${i}`)
   await client('Web-7').acquire('zebra')
-  const all = await listOf(ui)
+  const all = await fetchListView(ui)
   expect([all.rows.length, all.matches]).toEqual([100, 151])
-  for (const search of ['ZEB', 'web-7']) expect((await listOf(ui, { search })).rows).toMatchObject([{ key: 'zebra' }])
+  for (const search of ['ZEB', 'web-7'])
+    expect((await fetchListView(ui, { search })).rows).toMatchObject([{ key: 'zebra' }])
 })
 
 it('the list leaves out a key that is only the prefix, and a search also finds keys that were released', async () => {
@@ -364,16 +367,16 @@ it('the list leaves out a key that is only the prefix, and a search also finds k
   await watch(2_000)
   await lease.release()
   await watch(2_000)
-  expect((await listOf(ui)).rows).toEqual([])
-  expect((await listOf(ui, { search: 'invoice' })).rows).toMatchObject([{ key: 'invoice:1', holders: [] }])
+  expect((await fetchListView(ui)).rows).toEqual([])
+  expect((await fetchListView(ui, { search: 'invoice' })).rows).toMatchObject([{ key: 'invoice:1', holders: [] }])
 })
 
 it('a key is still shown if its inspection fails, and unknown data is not found', async () => {
   const { ui, inspect } = world()
   inspect.mockRejectedValue(new StoreError('down', { outcome: 'none' }))
-  expect((await keyOf(ui, 'key')).row).toMatchObject({ key: 'key', holders: [] })
+  expect((await fetchKeyView(ui, 'key')).row).toMatchObject({ key: 'key', holders: [] })
   expect(inspect).toHaveBeenCalled()
-  expect((await ask(ui, { data: 'other' })).status).toBe(404)
+  expect((await requestUi(ui, { data: 'other' })).status).toBe(404)
 })
 
 it('a response that a timeout middleware has sent meanwhile is left alone', async () => {
@@ -422,9 +425,9 @@ describe('protection', () => {
   ])('an action %s changes nothing', async (_, actions, method, headers, status) => {
     const { client, ui, own } = world(actions)
     const { token } = await client('a').acquire('key')
-    expect((await ask(ui, { key: 'key', token: String(token) }, { method, headers })).status).toBe(status)
+    expect((await requestUi(ui, { key: 'key', token: String(token) }, { method, headers })).status).toBe(status)
     expect(await own.inspect('key')).toMatchObject({ holders: [{ token }], stopping: false })
-    expect((await keyOf(ui, 'key')).hasActions).toBe(actions)
+    expect((await fetchKeyView(ui, 'key')).hasActions).toBe(actions)
   })
 
   it.each([
@@ -436,20 +439,20 @@ describe('protection', () => {
     await watch(2_000)
     for (const action of ['runNow', 'retry', 'pause', 'resume', 'forget']) {
       const headers = { 'x-holdfast-action': action, ...more }
-      expect((await ask(ui, { key: 'report' }, { method: 'POST', headers })).status).toBe(403)
+      expect((await requestUi(ui, { key: 'report' }, { method: 'POST', headers })).status).toBe(403)
     }
     await watch(2_000)
-    expect(Object.keys((await keyOf(ui, 'report')).row.schedule ?? {})).toEqual(['pattern', 'nextMs'])
+    expect(Object.keys((await fetchKeyView(ui, 'report')).row.schedule ?? {})).toEqual(['pattern', 'nextMs'])
   })
 
   it('a schedule is paused, run and resumed, and forgotten only when no process has it', async () => {
     const { client, ui, watch, clock } = world(true)
     const post = async (action: string, key = 'report') => {
       const init = { method: 'POST', headers: { 'x-holdfast-action': action } }
-      const response = await clock.advanceUntil(ask(ui, { key }, init))
+      const response = await clock.advanceUntil(requestUi(ui, { key }, init))
       return response.ok ? response.json() : response.status
     }
-    const shown = async () => (await listOf(ui)).rows[0]?.schedule
+    const shown = async () => (await fetchListView(ui)).rows[0]?.schedule
     const task = client('a').schedule('report', 3_600_000, () => {})
     await watch(2_000)
     expect([await post('pause'), await post('pause')]).toEqual([{ isDone: true }, { isDone: false }])
@@ -471,8 +474,8 @@ describe('protection', () => {
   it('the retry action repeats a failed run with its time, and does nothing after a success', async () => {
     const { client, ui, watch, clock } = world(true)
     const init = { method: 'POST', headers: { 'x-holdfast-action': 'retry' } }
-    const retry = async () => (await clock.advanceUntil(ask(ui, { key: 'report' }, init))).json()
-    const shown = async () => (await listOf(ui)).rows[0]?.schedule
+    const retry = async () => (await clock.advanceUntil(requestUi(ui, { key: 'report' }, init))).json()
+    const shown = async () => (await fetchListView(ui)).rows[0]?.schedule
     const times: number[] = []
     client('a').schedule('report', 120_000, ({ scheduledFor }) => {
       if (times.push(scheduledFor.getTime()) === 1) throw new Error('the disk is full')
@@ -493,7 +496,7 @@ describe('protection', () => {
     const a = client('a')
     const post = async (key: string, token: unknown, headers: object) =>
       (
-        await ask(
+        await requestUi(
           ui,
           { key, token: String(token) },
           { method: 'POST', headers: { ...headers, origin: 'http://app.test' } },
@@ -522,7 +525,7 @@ describe('protection', () => {
       fencingToken: 4711,
     }
     const leases = await Promise.all(['a', 'b'].map((name) => client(name).acquire('key', { meta, limit: 2 })))
-    const answers = JSON.stringify([await listOf(ui), await keyOf(ui, 'key')])
+    const answers = JSON.stringify([await fetchListView(ui), await fetchKeyView(ui, 'key')])
     expect(answers).toContain('postgres://app:***@db/app')
     expect(answers).toContain('4711')
     for (const secret of ['hunter2', ...leases.map(({ grant }) => grant.claim)]) expect(answers).not.toContain(secret)
@@ -530,18 +533,18 @@ describe('protection', () => {
       throw new StoreError('cannot reach redis://:hunter2@db', { outcome: 'none' })
     })
     await clock.advance(2_000)
-    expect(await listOf(ui)).toMatchObject({
+    expect(await fetchListView(ui)).toMatchObject({
       error: expect.stringContaining('redis://:***@db'),
       rows: [{ key: 'key' }],
     })
-    expect((await ask(ui, { data: 'list' }, { headers: { 'sec-fetch-site': 'cross-site' } })).status).toBe(403)
+    expect((await requestUi(ui, { data: 'list' }, { headers: { 'sec-fetch-site': 'cross-site' } })).status).toBe(403)
   })
 
   it('wrong options and an invalid key are named', async () => {
     const { ui, own } = world()
     expect(() => createUi({ leases: {} as never })).toThrow(/leases must be made by createLeases/)
     expect(() => createUi({ leases: own, actions: 'false' as never })).toThrow(/actions/)
-    const answer = await ask(ui, { data: 'key', key: '' })
+    const answer = await requestUi(ui, { data: 'key', key: '' })
     expect([answer.status, await answer.text()]).toEqual([400, expect.stringContaining('must not be empty')])
   })
 })

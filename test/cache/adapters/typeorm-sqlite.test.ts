@@ -3,14 +3,14 @@ import { expect, it, onTestFinished } from 'vitest'
 import { typeormTransactions } from '../../../src/cache/index.js'
 import { ORMS_FOLDER } from '../../stores/shared/sql/opened-orm.js'
 import { openCache } from '../helpers.js'
-import { recordingEnds } from './ends.js'
+import { recordTransactionEnds } from './transaction-ends.js'
 
 it('each transaction on SQLite ends once, at its own release, and the shared query runner is patched once', async () => {
   const db = await (await import(new URL('typeorm-sqlite.ts', ORMS_FOLDER).href)).openSqlite()
   onTestFinished(() => db.destroy())
   // This manager has the runner even outside a transaction, as code does that outlives one.
   const runner = db.createQueryRunner()
-  const { ambientTransactions, ends } = recordingEnds(typeormTransactions(() => runner.manager))
+  const { ambientTransactions, ends } = recordTransactionEnds(typeormTransactions(() => runner.manager))
   const rows = openCache({ ambientTransactions }).namespace('rows', { load: () => 1 })
   const inTransactionAfterCommit: boolean[] = []
   db.subscribers.push({

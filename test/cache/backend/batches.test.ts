@@ -8,7 +8,7 @@ import type { RowChange } from '../../../src/cache/follow/types.js'
 import type { NamespaceOptions } from '../../../src/cache/index.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { sourceOf } from '../follow/listed-changes.js'
+import { createChangeSource } from '../follow/fake-change-source.js'
 import { openCache, range } from '../helpers.js'
 
 const PRODUCT = 1_200
@@ -76,7 +76,7 @@ const collectors = {
   },
   async 'the follower of a log'(shop, write) {
     const changes: RowChange[] = []
-    await shop.cache.follow(sourceOf(changes), { products: () => write(shop) })
+    await shop.cache.follow(createChangeSource(changes), { products: () => write(shop) })
     await shop.changePrice()
     changes.push(ROW)
     await shop.clock.advance(300)
@@ -127,7 +127,7 @@ describe.each(Object.entries(collectors))('in %s', (_, collect) => {
     shop.store.rejects = () => shop.store.calls === 2
     await collect(shop, keyThenTag)
     await shop.clock.advance(1_200)
-    expect([await shop.listedPrice(), shop.cache.types().at(-1)]).toEqual([2, 'store-up'])
+    expect([await shop.listedPrice(), shop.cache.eventTypes().at(-1)]).toEqual([2, 'store-up'])
   })
 
   it.each([
@@ -195,7 +195,7 @@ it('an outage ends although the process invalidates during every call of its rec
     void shop.products.invalidate(id)
     await shop.clock.advance(5)
   }
-  const events = shop.cache.types()
+  const events = shop.cache.eventTypes()
   await shop.clock.advance(100)
   expect(events).toContain('store-up')
 })
@@ -214,6 +214,6 @@ it('a process notices a clear of the whole cache for all of its namespaces toget
   await shop.changePrice()
   await shop.clock.advance(900)
   await shop.web.products.get(PRODUCT)
-  await shop.cache.follow(sourceOf([]), { products() {} })
+  await shop.cache.follow(createChangeSource([]), { products() {} })
   expect(await shop.listedPrice()).toBe(2)
 })

@@ -42,11 +42,11 @@ it.each(['get', 'invalidate'] as const)(
     client.close()
     for (const key of [1, 2]) await rows.get(key)
     await clock.advance(60_000)
-    expect([clock.pending, cache.types()]).toEqual([0, ['store-down']])
+    expect([clock.pending, cache.eventTypes()]).toEqual([0, ['store-down']])
     client.connect()
     await rows[method](1)
     await clock.advance(0)
-    expect(cache.types()).toEqual(['store-down', 'store-up'])
+    expect(cache.eventTypes()).toEqual(['store-down', 'store-up'])
   },
 )
 

@@ -5,7 +5,7 @@ import { expect, it } from 'vitest'
 import { decodeValue, encodeValue } from '../../../src/cache/backend/codec.js'
 import { createCache, NotCacheableError } from '../../../src/cache/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { openCache } from '../helpers.js'
 
 const throughUtf8 = (value: unknown) => decodeValue(Buffer.from(encodeValue(value)).toString())

@@ -115,7 +115,7 @@ describe('with nothing pending', () => {
     network.beforeCall = refuse
     await rows.get(1)
 
-    expect(cache.types()).toEqual(['store-down'])
+    expect(cache.eventTypes()).toEqual(['store-down'])
     expect(await timeWait()).toEqual({ result: true, waitedMs: 0 })
   })
 
@@ -189,7 +189,7 @@ describe('with a pending write', () => {
     network.beforeCall = (method) => (method === 'probe' ? sleep(clock, 300) : succeed())
 
     expect(await timeWait()).toMatchObject({ result: true })
-    expect(cache.types()).toContain('store-up')
+    expect(cache.eventTypes()).toContain('store-up')
   })
 
   it('the wait covers an invalidation that is being sent, but not one that begins later', async () => {
@@ -199,7 +199,7 @@ describe('with a pending write', () => {
 
     const waiting = timeWait()
     const laterDelivery = new Gate()
-    network.beforeCall = laterDelivery.pass
+    network.beforeCall = laterDelivery.wait
     void rows.invalidate(2)
     const { result, waitedMs } = await waiting
     laterDelivery.open()
@@ -210,7 +210,7 @@ describe('with a pending write', () => {
 
   it('the wait returns false if an invalidation that is being sent times out and stays queued', async () => {
     const { network, rows, timeWait } = setUp()
-    network.beforeCall = new Gate().pass
+    network.beforeCall = new Gate().wait
     void rows.invalidate(1)
 
     expect(await timeWait()).toEqual({ result: false, waitedMs: 10_000 })
@@ -275,7 +275,7 @@ describe('after a permanent error', () => {
     network.beforeCall = denyPermission
     await rows.invalidate(1)
     const response = new Gate()
-    network.beforeCall = () => response.pass().then(denyPermission)
+    network.beforeCall = () => response.wait().then(denyPermission)
     await clock.advance(100)
 
     network.beforeCall = succeed
@@ -326,7 +326,7 @@ describe('during and after close', () => {
     const { result, waitedMs } = await timeWait()
 
     expect(result).toBe(false)
-    expect(cache.types()).toContain('invalidations-lost')
+    expect(cache.eventTypes()).toContain('invalidations-lost')
     expect(waitedMs).toBeLessThanOrEqual(5_000)
     expect(await closeError).toBeInstanceOf(StoreError)
     expect(await timeWait()).toEqual({ result: false, waitedMs: 0 })

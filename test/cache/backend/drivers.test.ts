@@ -4,7 +4,7 @@ import postgres from 'postgres'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { MysqlServer } from '../../servers/mysql.js'
 import { PostgresServer } from '../../servers/postgres.js'
-import { Gate, LONG_MS, openCache, range } from '../helpers.js'
+import { Gate, LONG_TIMEOUT_MS, openCache, range } from '../helpers.js'
 
 let database: PostgresServer
 let mysql: MysqlServer
@@ -21,7 +21,7 @@ function poolWith(options: pg.PoolConfig = {}): pg.Pool {
 
 /** Returns the value of a second read, and whether that was a hit. */
 async function readTwice(load: () => PromiseLike<unknown>): Promise<[unknown, boolean]> {
-  const rows = openCache().namespace('rows', { load, loadTimeoutMs: LONG_MS })
+  const rows = openCache().namespace('rows', { load, loadTimeoutMs: LONG_TIMEOUT_MS })
   await rows.get(1)
   return [await rows.get(1), rows.stats.hits === 1]
 }
@@ -67,14 +67,14 @@ it('with hitsInTransactions, transactions that hold every connection of the pool
   const pool = poolWith({ max: 3 })
   const cache = openCache()
   const load = async () => (await pool.query("select 'EUR' as value")).rows[0].value
-  const settings = cache.namespace('settings', { hitsInTransactions: true, load, loadTimeoutMs: LONG_MS })
+  const settings = cache.namespace('settings', { hitsInTransactions: true, load, loadTimeoutMs: LONG_TIMEOUT_MS })
   await settings.get('currency')
   const allConnected = new Gate()
   let connected = 0
   const request = async () => {
     const client = await pool.connect()
     if (++connected === 3) allConnected.open()
-    await allConnected.pass()
+    await allConnected.wait()
     return settings.get('currency').finally(() => client.release())
   }
   expect(await Promise.all(range(3).map(() => cache.transaction(request)))).toEqual(['EUR', 'EUR', 'EUR'])

@@ -5,7 +5,7 @@ import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { StoreError } from '../../../src/core/errors.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { openCache } from '../helpers.js'
 
 const REFUSED = new StoreError('connection refused', { outcome: 'none' })

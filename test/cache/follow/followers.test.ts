@@ -6,9 +6,9 @@ import { type ChangedRow, type ChangeMessage, createCache } from '../../../src/c
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/index.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { Gate, openCache, range, Table, versionOf } from '../helpers.js'
-import { sourceOf } from './listed-changes.js'
+import { createChangeSource } from './fake-change-source.js'
 
 async function* streamOf(...messages: ChangeMessage[]) {
   yield* messages
@@ -98,7 +98,7 @@ describe('following an iterable', () => {
     const { cache, table, users, handlers } = await setup()
     table.write(1)
     await (await cache.follow(streamOf(message), handlers)).done
-    expect([await versionOf(users.get(1)), cache.types()]).toEqual([2, events])
+    expect([await versionOf(users.get(1)), cache.eventTypes()]).toEqual([2, events])
   })
 
   const [UPDATE, INSERT] = [debezium('u', 'null', '{"id":2}'), debezium('c', 'null', '{"id":9}')]
@@ -124,7 +124,7 @@ describe('following an iterable', () => {
     await (await cache.follow(stream, handlers, { newRowOnly: kind === 'newRowOnly' ? ['users'] : [] })).done
     const versions = await Promise.all([users.get(1), others.get(1), users.get(2)].map(versionOf))
     expect(versions).toEqual([...['users', 'others'].map((name) => (cleared.includes(name) ? 2 : 1)), 2])
-    expect(cache.types()).toEqual(cleared.length > 0 ? ['changes-lost'] : [])
+    expect(cache.eventTypes()).toEqual(cleared.length > 0 ? ['changes-lost'] : [])
   })
 
   const fromPostgres = (op: string, before: object, after?: object) =>
@@ -146,7 +146,7 @@ describe('following an iterable', () => {
     table.write(1)
     const handlers = { users: ({ id, org }: ChangedRow) => users.invalidate([id, `org ${org}`]) }
     await (await cache.follow(streamOf(...messages), handlers, { newRowOnly: ['users'] })).done
-    expect([await versionOf(users.get(1)), cache.types()]).toEqual(clears ? [2, ['changes-lost']] : [1, []])
+    expect([await versionOf(users.get(1)), cache.eventTypes()]).toEqual(clears ? [2, ['changes-lost']] : [1, []])
   })
 
   it('rejects a table in newRowOnly that has no handler', async () => {
@@ -226,7 +226,7 @@ describe('following an iterable', () => {
     await clock.advance(1_100)
     expect(await versionOf(users.get(1))).toBe(2)
     await clock.advance(5_000)
-    expect(cache.types()).toEqual(['changes-lost'])
+    expect(cache.eventTypes()).toEqual(['changes-lost'])
   })
 
   it('stops sending commands a minute after its iterable has ended or thrown', async () => {
@@ -258,7 +258,7 @@ describe('following an iterable', () => {
     const stream = new Readable({ read: () => stream.destroy(new Error('disconnected')) })
     await expect((await cache.follow(stream, handlers)).done).rejects.toThrow('disconnected')
     await Promise.all([cache.close(), silent.done])
-    expect(cache.types()).toEqual(['follow-failed'])
+    expect(cache.eventTypes()).toEqual(['follow-failed'])
     await expect(cache.follow(streamOf(), handlers)).rejects.toThrow('closed')
   })
 
@@ -266,21 +266,21 @@ describe('following an iterable', () => {
     const { cache, handlers } = await setup()
     const gate = new Gate()
     async function* failing() {
-      await gate.pass()
+      await gate.wait()
       yield await Promise.reject(new Error('the client was closed'))
     }
     const follower = await cache.follow(failing(), handlers)
     await follower.close()
     gate.open()
     await new Promise((resolve) => setImmediate(resolve))
-    expect(cache.types()).toEqual([])
+    expect(cache.eventTypes()).toEqual([])
   })
 })
 
 describe('following a log', () => {
   it('lets one process read and maintain it, and another take over when that one fails or closes', async () => {
     const { clock, store, cache, handlers } = await setup()
-    const [first, second] = [sourceOf([]), sourceOf([])]
+    const [first, second] = [createChangeSource([]), createChangeSource([])]
     await cache.follow(first, handlers)
     const other = openCache({ clock, store })
     other.namespace('users')
@@ -293,7 +293,7 @@ describe('following a log', () => {
     expect(standby.lagMs).toBeGreaterThan(1_000)
     await clock.advance(3_000)
     expect(second.read).toHaveBeenCalled()
-    expect(cache.types()).toContain('follow-failed')
+    expect(cache.eventTypes()).toContain('follow-failed')
     first.read.mockClear()
     await standby.close()
     await clock.advance(200)
@@ -302,7 +302,7 @@ describe('following a log', () => {
 
   it('inspects the tables at the start and every 30 seconds, and not at each poll', async () => {
     const { clock, cache, handlers } = await setup()
-    const source = sourceOf([])
+    const source = createChangeSource([])
     await cache.follow(source, handlers)
     await clock.advance(29_000)
     expect(source.inspect).toHaveBeenCalledTimes(1)
@@ -313,10 +313,10 @@ describe('following a log', () => {
   it('invalidates a namespace that a new release adds, while the old release still reads', async () => {
     const { clock, store, cache, table, handlers } = await setup()
     const changes: RowChange[] = []
-    await cache.follow(sourceOf(changes), handlers)
+    await cache.follow(createChangeSource(changes), handlers)
     const next = openCache({ clock, store })
     const profiles = next.namespace('profiles', { load: table.load })
-    await next.follow(sourceOf(changes), { users: (row) => profiles.invalidate(row.id) })
+    await next.follow(createChangeSource(changes), { users: (row) => profiles.invalidate(row.id) })
     await profiles.get(1)
     changes.push({ table: 'users', row: table.write(1) })
     await clock.advance(200)
@@ -326,7 +326,7 @@ describe('following a log', () => {
   it('tells releases apart by their handlers, and by their namespaces', async () => {
     const { clock, store } = await setup()
     const start = async (namespace: string, users: () => unknown) => {
-      const [cache, source] = [openCache({ clock, store }), sourceOf([])]
+      const [cache, source] = [openCache({ clock, store }), createChangeSource([])]
       cache.namespace(namespace)
       await cache.follow(source, { users })
       await clock.advance(200)
@@ -344,22 +344,22 @@ describe('following a log', () => {
   it('clears the cache and goes on when a handler hangs, but lets slow handlers finish', async () => {
     const { clock, cache, table, users } = await setup()
     const changes: RowChange[] = []
-    await cache.follow(sourceOf(changes), { users: (row) => sleep(clock, row.ms) })
+    await cache.follow(createChangeSource(changes), { users: (row) => sleep(clock, row.ms) })
     changes.push(...range(5).map(() => ({ table: 'users', row: { ms: 6_000 } })))
     await clock.advance(31_000)
-    expect(cache.types()).toEqual([])
+    expect(cache.eventTypes()).toEqual([])
     await users.get(1)
     table.write(1)
     changes.push({ table: 'users', row: { ms: 3_600_000 } })
     await clock.advance(10_500)
-    expect([await versionOf(users.get(1)), cache.types()]).toEqual([2, ['changes-lost']])
+    expect([await versionOf(users.get(1)), cache.eventTypes()]).toEqual([2, ['changes-lost']])
   })
 
   it('warns of failures that last five seconds', async () => {
     const printed = captureWarnings()
     const { clock, store } = await setup()
     await using cache = createCache({ clock, store })
-    const source = sourceOf([])
+    const source = createChangeSource([])
     await cache.follow(source, { users() {} })
     source.read.mockRejectedValue(new Error('no connection'))
     await clock.advance(4_000)
@@ -371,7 +371,7 @@ describe('following a log', () => {
   it.each(['eventual', 'read-after-write'] as const)(
     'keeps a cache without a store from serving %s values while it is five seconds behind',
     async (consistency) => {
-      const [clock, table, source] = [new VirtualClock(), new Table(), sourceOf([])]
+      const [clock, table, source] = [new VirtualClock(), new Table(), createChangeSource([])]
       const cache = openCache({ clock })
       const users = cache.namespace('users', { load: table.load, consistency })
       await cache.follow(source, { users: (row) => users.invalidate(row.id) })
@@ -384,7 +384,7 @@ describe('following a log', () => {
       expect(await versionOf(users.get(1))).toBe(1)
       await clock.advance(300)
       expect([await versionOf(users.get(1)), await versionOf(users.get(1))]).toEqual([2, 2])
-      expect(cache.types()).toEqual(['follow-failed'])
+      expect(cache.eventTypes()).toEqual(['follow-failed'])
       answer()
       await clock.advance(400)
       await users.get(1)
@@ -394,12 +394,12 @@ describe('following a log', () => {
   )
 
   it('names the tables of the follower that is behind, if there are several followers', async () => {
-    const [printed, clock, stuck] = [captureWarnings(), new VirtualClock(), sourceOf([])]
+    const [printed, clock, stuck] = [captureWarnings(), new VirtualClock(), createChangeSource([])]
     await using cache = createCache({ clock })
-    await cache.follow(sourceOf([]), { users() {} })
+    await cache.follow(createChangeSource([]), { users() {} })
     await cache.follow(stuck, { orders() {} })
     const gate = new Gate()
-    stuck.read.mockReturnValueOnce(gate.pass().then(() => ({ changes: [], position: '0', ageMs: 0 })))
+    stuck.read.mockReturnValueOnce(gate.wait().then(() => ({ changes: [], position: '0', ageMs: 0 })))
     await clock.advance(5_500)
     await cache.namespace('users').get(1, () => 1)
     gate.open()
@@ -409,7 +409,7 @@ describe('following a log', () => {
   it('reloads the cached keys of a large batch within 200 ms, and no others', async () => {
     const { clock, cache, table, users } = await setup()
     const changes: RowChange[] = []
-    await cache.follow(sourceOf(changes), { users: (row) => users.invalidate(row.id, { reload: true }) })
+    await cache.follow(createChangeSource(changes), { users: (row) => users.invalidate(row.id, { reload: true }) })
     await users.getMany([1, 2_400])
     changes.push(...range(2_500).map((id) => ({ table: 'users', row: table.write(id) })))
     table.loads = 0

@@ -4,7 +4,7 @@ import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { type Clock, systemClock } from '../../../src/core/clock.js'
 import { openCache } from '../helpers.js'
 
-export function hurriedCache() {
+export function openCacheWithRepairControl() {
   let aheadMs = 0
   const clock: Clock = {
     monoMs: () => systemClock.monoMs() + aheadMs,

@@ -79,7 +79,7 @@ async function startProgram({ isShared = false } = {}) {
   function holdInvalidations(): Gate {
     const gate = new Gate()
     const invalidate = store.invalidate.bind(store)
-    vi.spyOn(store, 'invalidate').mockImplementation((...args) => gate.pass().then(() => invalidate(...args)))
+    vi.spyOn(store, 'invalidate').mockImplementation((...args) => gate.wait().then(() => invalidate(...args)))
     return gate
   }
 
@@ -161,7 +161,7 @@ it('a Kafka tombstone neither stops the feed nor counts as an unreadable message
   await fetchAndWait()
 
   expect(await versionOf(users.get(1))).toBe(2)
-  expect(cache.types()).not.toContain('changes-lost')
+  expect(cache.eventTypes()).not.toContain('changes-lost')
 })
 
 it.each([

@@ -1,13 +1,13 @@
 // Several processes without Redis: each has a cache in its memory, and Postgres keeps them fresh.
 import { expect, it, onTestFinished } from 'vitest'
 import { tcpProxy } from '../../../src/testing/proxy.js'
-import { bundled } from '../../bundled.js'
+import { bundleProgram } from '../../bundle-program.js'
 import { realSleep, waitUntil } from '../../servers/waiting.js'
-import { useServers } from '../patterns/world.js'
-import { Remote } from '../remote.js'
+import { useServers } from '../patterns/fixture.js'
+import { RemoteProcess } from '../remote.js'
 import type { Program } from './process.js'
 
-const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
+const PROGRAM = await bundleProgram(new URL('process.ts', import.meta.url))
 const newWorld = useServers()
 
 it.each(['triggers', 'replication'] as const)(
@@ -17,7 +17,7 @@ it.each(['triggers', 'replication'] as const)(
     const proxy = await tcpProxy({ port: world.postgres.port })
     onTestFinished(() => proxy.close())
     const start = (url: string) => {
-      const remote = new Remote<Program>(PROGRAM, [url, world.url])
+      const remote = new RemoteProcess<Program>(PROGRAM, [url, world.url])
       onTestFinished(() => remote.kill())
       return remote
     }

@@ -33,7 +33,7 @@ async function setup() {
 it('an owner loads once for many readers, and answers from memory while a call for the key is running', async () => {
   const { table, owners, rows, cluster } = await setup()
   await Promise.all(range(100).map(() => rows.get(1)))
-  void owners.run('1', new Gate().pass)
+  void owners.run('1', new Gate().wait)
   const [one, other] = await Promise.all([rows.get(1), rows.get(1)])
   expect([table.loads, rows.stats.memoryHits]).toEqual([1, 2])
   expect(one).not.toBe(other)
@@ -56,7 +56,7 @@ it('after a process is added between two updates, the previous owner reads the n
 it('a write in another process than the owner is refused before it starts', async () => {
   const { join, write, table, cluster } = await setup()
   const { id } = await join()
-  await expect(cluster.finish(write(id))).rejects.toMatchObject({
+  await expect(cluster.advanceUntilSettled(write(id))).rejects.toMatchObject({
     code: 'NOT_OWNER',
     owner: { holder: expect.any(String) },
   })
@@ -68,15 +68,15 @@ it('a running call finishes its writes while its partition moves, so that nobody
   const gate = new Gate()
   const call = owners.run('1', async () => {
     await write(1)
-    await gate.pass()
+    await gate.wait()
     return write(1)
   })
   await gate.reached
   const stopping = owners.stop()
-  await cluster.until(() => owners.owned.length === 0)
+  await cluster.advanceUntil(() => owners.owned.length === 0)
   gate.open()
-  await cluster.finish(Promise.all([call, stopping]))
-  await expect(cluster.finish(write(1))).rejects.toMatchObject({ code: 'NOT_OWNER' })
+  await cluster.advanceUntilSettled(Promise.all([call, stopping]))
+  await expect(cluster.advanceUntilSettled(write(1))).rejects.toMatchObject({ code: 'NOT_OWNER' })
   expect(table.read(1)?.version).toBe(3)
 })
 
@@ -86,18 +86,18 @@ it.each(['outside of run', 'in a transaction that outlasts its run'])(
     const { join, owners, cache, rows, table, cluster } = await setup()
     const [id, other] = range(100).filter((one) => owners.partitionOf(one) === 1) as [number, number]
     const gate = new Gate()
-    const commit = () => gate.pass().then(() => table.write(id))
+    const commit = () => gate.wait().then(() => table.write(id))
     const writing =
       where === 'outside of run'
         ? rows.update(id, commit)
         : cache.transaction(() => owners.run(id, () => rows.update(id, async () => {})).then(commit))
     const added = await join()
     expect(cluster.events('move-blocked')).toMatchObject([{ key: 'rows#1' }])
-    await cluster.finish(rows.update(other, async () => table.write(other)))
+    await cluster.advanceUntilSettled(rows.update(other, async () => table.write(other)))
     expect([await versionOf(added.rows.get(id)), await versionOf(rows.get(other))]).toEqual([1, 2])
     gate.open()
     await writing
-    await cluster.until(() => added.owners.leaseOf(id))
+    await cluster.advanceUntil(() => added.owners.leaseOf(id))
     expect(await versionOf(added.rows.get(id))).toBe(2)
   },
 )
@@ -105,22 +105,22 @@ it.each(['outside of run', 'in a transaction that outlasts its run'])(
 it('a write that a call starts during a move, and does not await, delays the move too', async () => {
   const { owners, rows, cluster } = await setup()
   const [call, write] = [new Gate(), new Gate()]
-  void owners.run(1, () => call.pass().then(() => void rows.update(1, write.pass)))
+  void owners.run(1, () => call.wait().then(() => void rows.update(1, write.wait)))
   const stopping = owners.stop()
-  await cluster.until(() => owners.owned.length === 0)
+  await cluster.advanceUntil(() => owners.owned.length === 0)
   call.open()
   await cluster.advance(1_000)
   expect(await cluster.store.inspect(`rows#${owners.partitionOf(1)}`)).toMatchObject({ state: 'held' })
   write.open()
-  await cluster.finish(stopping)
+  await cluster.advanceUntilSettled(stopping)
 })
 
 it('a write that is refused for one of its keys does not block the move of the others', async () => {
   const { join, owners, rows, cluster, id } = await setup()
   const added = await join()
   const own = range(100).find((one) => owners.leaseOf(one)) ?? id
-  await expect(cluster.finish(rows.update([own, added.id], async () => {}))).rejects.toThrow('is owned by')
-  await cluster.finish(owners.stop())
+  await expect(cluster.advanceUntilSettled(rows.update([own, added.id], async () => {}))).rejects.toThrow('is owned by')
+  await cluster.advanceUntilSettled(owners.stop())
 })
 
 it.each(['copies', 'running loads'])('a partition that comes back does not bring back its old %s', async (kind) => {
@@ -129,8 +129,8 @@ it.each(['copies', 'running loads'])('a partition that comes back does not bring
   const reading = rows.getMany(range(100))
   const added = await join()
   await added.write(added.id)
-  await cluster.finish(added.owners.stop())
-  await cluster.until(() => owners.owned.length === 2)
+  await cluster.advanceUntilSettled(added.owners.stop())
+  await cluster.advanceUntil(() => owners.owned.length === 2)
   const later = rows.get(added.id)
   await cluster.advance(1)
   for (const gate of gates) gate.open()
@@ -158,7 +158,7 @@ it.each(['update', 'invalidate'])(
     const gate = new Gate()
     const writing = cache.transaction(async () => {
       await (call === 'update' ? rows.update(1, async () => {}) : rows.invalidate(1))
-      await gate.pass()
+      await gate.wait()
     })
     await gate.reached
     await rows.get(1)
@@ -188,7 +188,7 @@ it('the signal of a write aborts when the owner leaves', async () => {
   const { rows, owners, cluster } = await setup()
   const signal = await rows.update(range(10), async (context) => context.signal)
   expect(signal.aborted).toBe(false)
-  await cluster.finish(owners.stop())
+  await cluster.advanceUntilSettled(owners.stop())
   expect(signal.aborted).toBe(true)
 })
 
@@ -198,7 +198,7 @@ it('invalidate, invalidateTag and clear reach the owner from another process', a
   for (const invalidate of [() => rows.invalidate(id), () => cache.invalidateTag('a'), () => rows.clear()]) {
     await owned.get(id)
     const { version } = table.write(id)
-    await cluster.finish(invalidate())
+    await cluster.advanceUntilSettled(invalidate())
     expect(await versionOf(owned.get(id))).toBe(version)
   }
 })

@@ -1,30 +1,30 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { bundled } from '../../bundled.js'
+import { bundleProgram } from '../../bundle-program.js'
 import { SOAK } from '../../runner/soak.js'
 import { programPath } from '../../servers/programs.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { range } from '../helpers.js'
-import { Remote } from '../remote.js'
+import { RemoteProcess } from '../remote.js'
+import { type CacheFixture, useServers } from './fixture.js'
 import type { Program } from './process.js'
-import { useServers, type World } from './world.js'
 
-const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
+const PROGRAM = await bundleProgram(new URL('process.ts', import.meta.url))
 const ROUNDS = SOAK ? 10 : 1
 const WAIT_MS = 120_000
 vi.setConfig({ testTimeout: ROUNDS * 300_000 })
 const newWorld = useServers()
 
-type Process = Remote<Program>
+type Process = RemoteProcess<Program>
 
-function start(world: World): Process {
-  const remote = new Remote<Program>(PROGRAM, world.programArguments)
+function start(world: CacheFixture): Process {
+  const remote = new RemoteProcess<Program>(PROGRAM, world.programArguments)
   onTestFinished(() => remote.kill())
   return remote
 }
 
-async function grow(world: World, running: Process[], size: number, role: 'follow' | 'own'): Promise<void> {
+async function grow(world: CacheFixture, running: Process[], size: number, role: 'follow' | 'own'): Promise<void> {
   const added = range(size - running.length).map(() => start(world))
   await Promise.all(added.map((one) => one.call(role)))
   running.push(...added)

@@ -4,7 +4,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { LoadTimeoutError, type NamespaceOptions } from '../../../src/cache/index.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { asyncStorage } from '../../async-storage.js'
+import { createAsyncStorage } from '../../async-storage.js'
 import { openCache, range } from '../helpers.js'
 
 const HOUR_MS = 3_600_000
@@ -104,7 +104,7 @@ describe('the waiting reads get the new value', () => {
   })
 
   it('after several slow loads were discarded because their requests began transactions', async () => {
-    const requests = asyncStorage<{ transaction?: object }>()
+    const requests = createAsyncStorage<{ transaction?: object }>()
     const ambientTransactions = { current: () => requests.getStore()?.transaction, onEnd() {} }
     const rows = openCache({ clock, ambientTransactions }).namespace<number, string>('rows')
     const read = () => rows.get(1, () => query(3_000))

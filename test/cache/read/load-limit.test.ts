@@ -32,7 +32,7 @@ it('misses of a healthy cache are not limited', async () => {
   table.queryMs = 100
   void rows.getMany(range(100))
   await clock.settle()
-  expect(database.queries).toBe(100)
+  expect(database.pendingQueries).toBe(100)
 })
 
 it('while the follower is behind, reads share loads, at most maxFallbackLoads run, and nothing is cached', async () => {
@@ -41,7 +41,7 @@ it('while the follower is behind, reads share loads, at most maxFallbackLoads ru
   table.queryMs = 100
   const reads = Promise.all(range(5).map(() => rows.getMany(range(50))))
   await clock.settle()
-  expect(database.queries).toBe(20)
+  expect(database.pendingQueries).toBe(20)
   await clock.advanceUntil(reads)
   expect(rows.stats.loads).toBe(50)
   table.version = 2
@@ -78,10 +78,10 @@ it.each([
       await clock.advance(queryMs)
     }
   }
-  const end = database.fail(kind)
+  const end = database.startOutage(kind)
   await clock.advance(5_500)
   await traffic(3_000)
-  expect(database.queries).toBeLessThanOrEqual(21)
+  expect(database.pendingQueries).toBeLessThanOrEqual(21)
   end()
   await traffic(queryMs === 100 ? 3_000 : 15_000)
   const { misses } = rows.stats
@@ -93,12 +93,12 @@ it.each([
 
 it('loads are limited after widespread timeouts, and not because of one key', async () => {
   const { clock, database, rows } = setUp()
-  const end = database.fail('hangs')
+  const end = database.startOutage('hangs')
   const newQueries = async (keys: number[]) => {
-    const { queries } = database
+    const { pendingQueries: queries } = database
     for (const key of keys) rows.get(key).catch(() => {})
     await clock.settle()
-    const started = database.queries - queries
+    const started = database.pendingQueries - queries
     await clock.advance(5_000)
     return started
   }
@@ -121,7 +121,7 @@ it.each(['log', 'iterable'])('a follower of a %s invalidates while its reloads h
   table.queryMs = 500_000
   await commit(range(100))
   await clock.advance(10_000)
-  expect(database.queries).toBe(5)
+  expect(database.pendingQueries).toBe(5)
   Object.assign(table, { queryMs: 0, version: 2 })
   await commit([100])
   expect([await rows.get(100), cache.events]).toEqual([2, []])

@@ -5,7 +5,7 @@ import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import type { GetOptions, Namespace, NamespaceOptions } from '../../../src/cache/types.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { Gate, openCache, type Row, range, Table, versionOf } from '../helpers.js'
 
 const hang = () => new Promise<never>(() => {})
@@ -33,7 +33,7 @@ describe('a failed load', () => {
     let row: string | undefined
     const load = async () => {
       const found = row
-      await gate.pass()
+      await gate.wait()
       return found ?? Promise.reject(new Error('no such user'))
     }
     const users = cache.namespace('users', { load })

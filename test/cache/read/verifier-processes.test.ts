@@ -1,15 +1,15 @@
 // `verifyRate` with one reading and two writing processes on Redis.
 import { expect, it, onTestFinished } from 'vitest'
-import { bundled } from '../../bundled.js'
+import { bundleProgram } from '../../bundle-program.js'
 import { RedisServer } from '../../servers/redis.js'
 import { waitUntil } from '../../servers/waiting.js'
-import { Remote } from '../remote.js'
+import { RemoteProcess } from '../remote.js'
 import type { Program } from './verifying-process.js'
 
 it('100,000 verified reads beside correct writers report nothing, and a forgotten invalidation is found', async () => {
   const redis = await RedisServer.start()
-  const program = await bundled(new URL('verifying-process.ts', import.meta.url))
-  const start = () => new Remote<Program>(program, [redis.port])
+  const program = await bundleProgram(new URL('verifying-process.ts', import.meta.url))
+  const start = () => new RemoteProcess<Program>(program, [redis.port])
   const [reader, ...writers] = [start(), start(), start()]
   onTestFinished(() => {
     for (const each of [reader, ...writers]) each.kill()

@@ -102,7 +102,7 @@ it('a check whose load fails is reported, and later hits are checked again', asy
   table.error = undefined
   await forget()
   await clock.advance(10_100)
-  expect(cache.types()).toEqual(['load-failed', 'stale-entry'])
+  expect(cache.eventTypes()).toEqual(['load-failed', 'stale-entry'])
 })
 
 it('a check delays no read, runs alone, and has neither the loader nor the async context of the caller', async () => {
@@ -122,7 +122,7 @@ it('a check delays no read, runs alone, and has neither the loader nor the async
 it('it pauses while a follower lags, and after close', async () => {
   const lagging = world()
   const [changes, gate] = [new PassThrough({ objectMode: true }), new Gate()]
-  await lagging.cache.follow(changes, { users: () => gate.pass() })
+  await lagging.cache.follow(changes, { users: () => gate.wait() })
   changes.write({ table: 'users', row: { id: 1 } })
   await lagging.forget()
   await lagging.clock.advance(20_000)
@@ -133,7 +133,7 @@ it('it pauses while a follower lags, and after close', async () => {
   await closed.cache.close()
   await closed.clock.advance(20_000)
   for (const { cache, table } of [lagging, closed]) {
-    expect(cache.types()).not.toContain('stale-entry')
+    expect(cache.eventTypes()).not.toContain('stale-entry')
     expect(table.loads).toBe(3)
   }
 })
@@ -147,7 +147,7 @@ it('checks resume a minute after a feed of changes has failed', async () => {
   await clock.advance(61_000)
   await forget()
   await clock.advance(20_000)
-  expect(cache.types()).toContain('stale-entry')
+  expect(cache.eventTypes()).toContain('stale-entry')
 })
 
 it.each([
@@ -162,7 +162,7 @@ it.each([
   await one.cache.transaction(failing).catch(() => {})
   await one.forget()
   await one.clock.advance(10_100)
-  expect(one.cache.types()).toEqual(isReported ? ['stale-entry'] : [])
+  expect(one.cache.eventTypes()).toEqual(isReported ? ['stale-entry'] : [])
 })
 
 it('a key whose check was slow is not checked again for 10 s', async () => {

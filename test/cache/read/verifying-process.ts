@@ -2,7 +2,7 @@
 import { type CacheEvent, createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
-import { skippingClock } from '../../servers/skipping-clock.js'
+import { createSkippingClock } from '../../servers/skipping-clock.js'
 import { realSleep } from '../../servers/waiting.js'
 import { serve } from '../remote.js'
 
@@ -12,7 +12,7 @@ const RECHECK_MS = 10_000
 const redis = new Redis(Number(process.argv[2]), '127.0.0.1')
 const events: CacheEvent[] = []
 const onEvent = (event: CacheEvent) => events.push(event)
-const skipping = skippingClock()
+const skipping = createSkippingClock()
 let recheckMs = RECHECK_MS
 const clock: typeof skipping = {
   ...skipping,

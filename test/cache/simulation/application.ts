@@ -1,9 +1,9 @@
 // One simulated process of an application: it reads and writes rows through the real cache, in all the ways it offers.
 import type { CacheBackend } from '../../../src/cache/backend/contract.js'
 import type { Cache, CacheEvent, Namespace, NamespaceOptions } from '../../../src/cache/index.js'
+import { type Environment, SimulatedProcess } from './environment.js'
 import type { History } from './history.js'
 import type { Library } from './library.js'
-import { Process, type World } from './world.js'
 
 export const WRITE_TIMEOUT_MS = 2_000
 /** How long after a write other processes may return the old value with 'eventual'. */
@@ -13,20 +13,20 @@ const DATABASE_ERROR = new Error('the database failed')
 
 export type WriteKind = 'invalidate' | 'update' | 'transaction' | 'set' | 'tag' | 'clear' | 'late commit' | 'silent'
 
-export interface Setting {
+export interface ApplicationContext {
   readonly library: Library
-  readonly world: World
+  readonly env: Environment
   readonly history: History
   readonly store: CacheBackend
   readonly options: NamespaceOptions<number, number>
   readonly queryMs: number
   /** For each key, until when the running strong write can rely on its lock. */
-  readonly locked: Map<number, number>
+  readonly lockedUntilMs: Map<number, number>
 }
 
 export class Application {
-  readonly process: Process
-  readonly #setting: Setting
+  readonly process: SimulatedProcess
+  readonly #setting: ApplicationContext
   readonly #cache: Cache
   readonly #rows: Namespace<number, number | undefined>
   /** Runs when the store has received the delayed invalidations. Undefined while the store is up. */
@@ -35,10 +35,10 @@ export class Application {
   /** The versions that the calls of `set` have saved, by the number that each passed as its value. */
   readonly #saved: number[] = []
 
-  constructor(setting: Setting) {
-    const { library, world, store, options } = setting
+  constructor(setting: ApplicationContext) {
+    const { library, env: world, store, options } = setting
     this.#setting = setting
-    this.process = new Process(world)
+    this.process = new SimulatedProcess(world)
     this.#cache = library.createCache({
       store: this.process.connect(store),
       clock: this.process,
@@ -58,7 +58,7 @@ export class Application {
   }
 
   async read(): Promise<void> {
-    const { world, history } = this.#setting
+    const { env: world, history } = this.#setting
     const key = world.pick(KEYS)
     const keys = world.chance(0.3) ? KEYS : [key]
     const checks = keys.map((one) => history.beginRead(this.process, one))
@@ -71,14 +71,15 @@ export class Application {
   }
 
   async write(kind: WriteKind): Promise<void> {
-    const { world, history, options } = this.#setting
+    const { env: world, history, options } = this.#setting
     const key = world.pick(KEYS)
     const delays = this.#delays
     try {
       const version = await this.#write(kind, key)
       if (kind === 'silent') return
-      history.require(0, { key, version, only: this.process, reason: `its own ${kind} had returned` })
-      const forAll = (afterMs: number) => history.require(afterMs, { key, version, reason: `${kind} had returned` })
+      history.requireVersion(0, { key, version, onlyProcess: this.process, reason: `its own ${kind} had returned` })
+      const forAll = (afterMs: number) =>
+        history.requireVersion(afterMs, { key, version, reason: `${kind} had returned` })
       if (delays === this.#delays) forAll(options.consistency === 'eventual' ? EVENTUAL_MS : 0)
       else this.#whenUp?.push(() => forAll(EVENTUAL_MS))
     } catch (error) {
@@ -104,24 +105,24 @@ export class Application {
 
   async #transaction(key: number): Promise<number> {
     await this.#rows.get(key, () => Number.MAX_SAFE_INTEGER) // a row that only this transaction can see
-    const startMs = this.#setting.world.nowMs
+    const startMs = this.#setting.env.nowMs
     const invalidate = () => this.#rows.invalidate(key)
-    await (this.#setting.world.chance(0.5) ? invalidate() : this.#cache.transaction(invalidate))
+    await (this.#setting.env.chance(0.5) ? invalidate() : this.#cache.transaction(invalidate))
     return this.#commit(key, startMs)
   }
 
   /** The database ends a transaction that takes more than half of `writeTimeoutMs`, as the guide asks. */
-  async #commit(key: number, startMs = this.#setting.world.nowMs): Promise<number> {
-    const { world, history, queryMs } = this.#setting
-    await this.process.wait(world.upTo(queryMs))
+  async #commit(key: number, startMs = this.#setting.env.nowMs): Promise<number> {
+    const { env: world, history, queryMs } = this.#setting
+    await this.process.wait(world.randomMs(queryMs))
     if (world.nowMs - startMs >= WRITE_TIMEOUT_MS / 2) throw DATABASE_ERROR
     const version = history.commit(key)
-    await this.process.wait(world.upTo(queryMs))
+    await this.process.wait(world.randomMs(queryMs))
     return version
   }
 
   async #commitAlone(key: number): Promise<number> {
-    const { world, history, locked, options } = this.#setting
+    const { env: world, history, lockedUntilMs: locked, options } = this.#setting
     if (options.consistency === 'strong' && (locked.get(key) ?? 0) > world.nowMs) {
       history.violations.push(`two writers: key ${key} at ${world.nowMs} ms`)
     }
@@ -131,15 +132,15 @@ export class Application {
   }
 
   #loseCommit(key: number): never {
-    const { world, history } = this.#setting
-    world.clock.setTimer(world.upTo(WRITE_TIMEOUT_MS / 3), () => history.commit(key))
+    const { env: world, history } = this.#setting
+    world.clock.setTimer(world.randomMs(WRITE_TIMEOUT_MS / 3), () => history.commit(key))
     throw DATABASE_ERROR
   }
 
   async #query(keys: readonly number[]): Promise<(readonly [number, number])[]> {
-    const { world, history, queryMs } = this.#setting
+    const { env: world, history, queryMs } = this.#setting
     const rows = keys.map((key) => [key, history.version(key)] as const)
-    await this.process.wait(world.upTo(queryMs))
+    await this.process.wait(world.randomMs(queryMs))
     if (world.chance(0.05)) throw DATABASE_ERROR
     return rows
   }

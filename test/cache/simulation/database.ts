@@ -20,7 +20,7 @@ export class Database {
   }
 
   /** How many queries run or wait for a connection. */
-  get queries(): number {
+  get pendingQueries(): number {
     return this.#busy + this.#waiting.length
   }
 
@@ -42,7 +42,7 @@ export class Database {
   }
 
   /** Begins an outage, and returns the function that ends it. */
-  fail(kind: 'hangs' | 'refuses'): () => void {
+  startOutage(kind: 'hangs' | 'refuses'): () => void {
     const { promise, resolve } = deferred()
     this.#outage = kind === 'hangs' ? promise : kind
     return () => {

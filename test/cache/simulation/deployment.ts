@@ -5,10 +5,10 @@ import type { CacheBackend } from '../../../src/cache/backend/contract.js'
 import { type Cache, type ChangedRow, createCache, type Load, type Namespace } from '../../../src/cache/index.js'
 import { createLeases, type LeaseStore, type Partitions } from '../../../src/index.js'
 import type { Database } from './database.js'
+import { type Environment, SimulatedProcess } from './environment.js'
 import { type Feature, type FeatureName, features, Money, type Pair, type Row, type WriteKind } from './features.js'
 import type { History } from './history.js'
-import type { Journals } from './journals.js'
-import { Process, type World } from './world.js'
+import type { JournalTable } from './journals.js'
 
 const UNCOMMITTED = Number.MAX_SAFE_INTEGER
 /** Since the key's last write: the readers' load, a second one if loads outlast the ttl, and a verification. */
@@ -26,12 +26,12 @@ interface OpenTransaction {
 const openTransaction = new AsyncLocalStorage<OpenTransaction>()
 
 /** The parts that all processes of a run share. */
-export interface Site {
+export interface DeploymentContext {
   readonly pair: Pair
-  readonly world: World
+  readonly env: Environment
   readonly history: History
   readonly database: Database
-  readonly journals: Journals
+  readonly journals: JournalTable
   readonly store: CacheBackend | undefined
   readonly leaseStore: LeaseStore
   readonly ttlMs: number
@@ -42,23 +42,23 @@ export interface Site {
 }
 
 export class Deployment {
-  readonly process: Process
+  readonly process: SimulatedProcess
   readonly release: number
   readonly rows: Namespace<number, Row | undefined>
   readonly cache: Cache
   readonly owners: Partitions | undefined
-  readonly events = new Set<string>()
-  readonly #site: Site
+  readonly eventTypes = new Set<string>()
+  readonly #site: DeploymentContext
   readonly #leases: ReturnType<typeof createLeases> | undefined
   readonly #running = new Map<number, Set<AbortSignal>>()
   #transactions = 0
 
-  constructor(site: Site, release: number) {
-    const { world, store, ttlMs } = site
+  constructor(site: DeploymentContext, release: number) {
+    const { env: world, store, ttlMs } = site
     const { clock, random } = world
     const used: Feature[] = site.pair.map((name) => features[name])
     this.#site = site
-    this.process = new Process(world)
+    this.process = new SimulatedProcess(world)
     this.release = release
     this.#leases = this.#has('owners')
       ? createLeases({ store: site.leaseStore, closeStore: false, clock, random })
@@ -67,12 +67,12 @@ export class Deployment {
     this.cache = createCache({
       clock,
       random,
-      onEvent: ({ type }) => this.events.add(type),
+      onEvent: ({ type }) => this.eventTypes.add(type),
       ...(store && { store }),
       ...(this.#has('ambientTransactions') && {
         ambientTransactions: { current: () => openTransaction.getStore(), onEnd: ({ ends }, end) => ends.push(end) },
       }),
-      ...Object.assign({}, ...used.map(({ ofCache }) => ofCache)),
+      ...Object.assign({}, ...used.map(({ cacheOptions: ofCache }) => ofCache)),
     })
     const loadMany: Load<readonly number[], [number, Row][]> = async (keys, { signal }) =>
       (await this.#query(keys, signal)).map((row) => [row.key, row])
@@ -86,7 +86,7 @@ export class Deployment {
       }),
       ...(this.#has('writeBehind') && { writeBehind: site.journals.open(release) }),
       ...(this.owners && { owners: this.owners }),
-      ...Object.assign({}, ...used.map(({ ofNamespace }) => ofNamespace)),
+      ...Object.assign({}, ...used.map(({ namespaceOptions: ofNamespace }) => ofNamespace)),
     })
   }
 
@@ -107,7 +107,7 @@ export class Deployment {
 
   /** Reads the keys in the way that the features ask for, and checks the result against the history. */
   async read(keys: readonly number[]): Promise<void> {
-    const { history, world } = this.#site
+    const { history, env: world } = this.#site
     const checks = keys.map((key) => history.beginRead(this.process, key))
     const options = this.#has('signal') ? { signal: new AbortController().signal } : undefined
     const load = this.#has('a loader passed to get') ? this.#load.bind(this) : undefined
@@ -124,7 +124,7 @@ export class Deployment {
   }
 
   /** Reads a key, in a transaction if the cache promises hits there. Returns whether the read was a fresh hit. */
-  async hits(key: number): Promise<boolean> {
+  async readIsHit(key: number): Promise<boolean> {
     const others = () => this.rows.stats.misses + this.rows.stats.staleHits
     const before = others()
     const read = () => this.rows.get(key)
@@ -134,7 +134,7 @@ export class Deployment {
 
   /** Writes the next version of a row. No other write of the key may be running. */
   async write(kind: WriteKind, key: number): Promise<void> {
-    const { history, world } = this.#site
+    const { history, env: world } = this.#site
     this.#running.delete(key)
     if (kind === 'set') return this.rows.set(key, this.#row(key, history.version(key) + 1))
     if (kind === 'update') return void (await this.rows.update(key, () => this.#commit(key)))
@@ -186,8 +186,8 @@ export class Deployment {
   }
 
   #commit(key: number): Promise<number> {
-    const { database, history, world, writeRow } = this.#site
-    return database.query(world.upTo(50), () => {
+    const { database, history, env: world, writeRow } = this.#site
+    return database.query(world.randomMs(50), () => {
       const version = history.commit(key)
       writeRow(key, version)
       return version
@@ -197,7 +197,7 @@ export class Deployment {
   readonly #load: Load<number, Row> = async (key, { signal }) => (await this.#query([key], signal))[0] as Row
 
   async #query(keys: readonly number[], signal: AbortSignal): Promise<Row[]> {
-    const { database, history, table, world } = this.#site
+    const { database, history, table, env: world } = this.#site
     const transaction = openTransaction.getStore()
     const select = () =>
       keys.map((key) => this.#row(key, key === transaction?.changed ? UNCOMMITTED : (table.get(key) ?? 1)))
@@ -209,7 +209,7 @@ export class Deployment {
       if (running.size > LOADS_OF_A_KEY_MAX) history.violations.push(`too many loads: key ${key} at ${world.nowMs} ms`)
     }
     try {
-      return await database.query(world.upTo(200), select)
+      return await database.query(world.randomMs(200), select)
     } finally {
       for (const key of keys) this.#running.get(key)?.delete(signal)
     }

@@ -17,27 +17,27 @@ export interface Row {
 export type WriteKind = 'invalidate' | 'update' | 'transaction' | 'ambient' | 'set' | 'tag' | 'clear' | 'external'
 
 export interface Feature {
-  readonly ofCache?: CacheOptions
-  readonly ofNamespace?: NamespaceOptions<number, Row>
+  readonly cacheOptions?: CacheOptions
+  readonly namespaceOptions?: NamespaceOptions<number, Row>
   readonly writes?: readonly WriteKind[]
 }
 
 /** A feature without options here needs parts of the run, so deployment.ts or pairs.ts asks for it by its name. */
 export const features = {
-  eventual: { ofNamespace: { consistency: 'eventual' } },
-  strong: { ofNamespace: { consistency: 'strong' } },
-  staleWhileRevalidateMs: { ofNamespace: { staleWhileRevalidateMs: 3_000 } },
-  staleIfErrorMs: { ofNamespace: { staleIfErrorMs: 20_000 } },
+  eventual: { namespaceOptions: { consistency: 'eventual' } },
+  strong: { namespaceOptions: { consistency: 'strong' } },
+  staleWhileRevalidateMs: { namespaceOptions: { staleWhileRevalidateMs: 3_000 } },
+  staleIfErrorMs: { namespaceOptions: { staleIfErrorMs: 20_000 } },
   'a ttl function': {},
-  loadTimeoutMs: { ofNamespace: { loadTimeoutMs: 1_500 } },
-  tags: { ofNamespace: { tags: (_, key) => [`tag of ${key}`] }, writes: ['tag'] },
+  loadTimeoutMs: { namespaceOptions: { loadTimeoutMs: 1_500 } },
+  tags: { namespaceOptions: { tags: (_, key) => [`tag of ${key}`] }, writes: ['tag'] },
   clear: { writes: ['clear'] },
   loadMany: {},
   'a loader passed to get': {},
   signal: {},
   reload: {},
   codec: {
-    ofNamespace: {
+    namespaceOptions: {
       codec: {
         encode: (row) => JSON.stringify(row),
         decode: (text) => JSON.parse(text, (name, value) => (name === 'price' ? new Money(value.cents) : value)),
@@ -45,13 +45,15 @@ export const features = {
     },
   },
   types: {
-    ofCache: { types: { Money: { class: Money, encode: ({ cents }) => cents, decode: (cents) => new Money(cents) } } },
+    cacheOptions: {
+      types: { Money: { class: Money, encode: ({ cents }) => cents, decode: (cents) => new Money(cents) } },
+    },
   },
   shapeVersion: {},
   transaction: { writes: ['transaction'] },
   ambientTransactions: { writes: ['ambient'] },
-  hitsInTransactions: { ofNamespace: { hitsInTransactions: true } },
-  verifyRate: { ofCache: { verifyRate: 1 } },
+  hitsInTransactions: { namespaceOptions: { hitsInTransactions: true } },
+  verifyRate: { cacheOptions: { verifyRate: 1 } },
   save: { writes: ['set'] },
   writeBehind: { writes: ['set'] },
   owners: {},
@@ -59,8 +61,8 @@ export const features = {
   'following an iterable': { writes: ['external'] },
   'no store': {},
   'an outage of the store': {},
-  maxFallbackLoads: { ofCache: { maxFallbackLoads: 2 } },
-  maxMemoryBytes: { ofCache: { maxMemoryBytes: 4_000 } },
+  maxFallbackLoads: { cacheOptions: { maxFallbackLoads: 2 } },
+  maxMemoryBytes: { cacheOptions: { maxMemoryBytes: 4_000 } },
 } satisfies Record<string, Feature>
 
 export type FeatureName = keyof typeof features
@@ -76,7 +78,7 @@ export const pairs = names
   .filter((pair) => !EXCLUSIVE.includes(pair.join(' + ')))
 
 /** The pairs that `cache.namespace` rejects. The reference lists them. */
-export const REJECTED = [
+export const REJECTED_PAIRS = [
   'eventual + owners',
   'strong + staleWhileRevalidateMs',
   'strong + staleIfErrorMs',
@@ -88,4 +90,4 @@ export const REJECTED = [
 ]
 
 /** The pairs in which one feature has no effect. They print a warning, and the reference lists them. */
-export const WARNED = ['reload + owners', 'hitsInTransactions + owners']
+export const WARNED_PAIRS = ['reload + owners', 'hitsInTransactions + owners']

@@ -12,7 +12,7 @@ type Transaction = (readonly [number, Row])[]
 const isReadable = ({ meets }: JournalScope, { needs }: StoredJournalEntry) =>
   needs.every((need) => meets.includes(need))
 
-export class Journals {
+export class JournalTable {
   readonly #database: Database
   readonly #history: History
   readonly #writeRow: (key: number, version: number) => void

@@ -34,7 +34,7 @@ export function loadModules<Exports>(files: readonly string[], patch?: Patch): E
     const exports = {}
     modules.set(path, exports)
     const source =
-      patch !== undefined && path === join(FOLDER, patch[0]) ? patchedSource(patch) : readFileSync(path, 'utf8')
+      patch !== undefined && path === join(FOLDER, patch[0]) ? readPatchedSource(patch) : readFileSync(path, 'utf8')
     const code = compiled.get(source) ?? ts.transpileModule(source, { compilerOptions }).outputText
     compiled.set(source, code)
     const require = (name: string) =>
@@ -47,7 +47,7 @@ export function loadModules<Exports>(files: readonly string[], patch?: Patch): E
 }
 
 /** Returns the patched text of the file. Throws unless the patch applies exactly once. */
-export function patchedSource([file, find, replace]: Patch): string {
+export function readPatchedSource([file, find, replace]: Patch): string {
   const parts = readFileSync(join(FOLDER, file), 'utf8').split(find)
   if (parts.length !== 2) throw new Error(`${file} contains "${find}" ${parts.length - 1} times, not once`)
   return parts.join(replace)

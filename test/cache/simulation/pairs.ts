@@ -5,11 +5,11 @@ import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { DATABASE_DOWN, Database } from './database.js'
-import { Deployment, type Site } from './deployment.js'
+import { Deployment, type DeploymentContext } from './deployment.js'
+import { Environment } from './environment.js'
 import { type Feature, type FeatureName, features, type Pair, type WriteKind } from './features.js'
 import { History } from './history.js'
-import { Journals } from './journals.js'
-import { World } from './world.js'
+import { JournalTable } from './journals.js'
 
 /** Key 0 is never written, so it shows whether hits come back. */
 const KEYS = [0, 1, 2]
@@ -29,8 +29,8 @@ export const simulatePair = (pair: Pair, seed: number, everyMs: number): Promise
   new PairRun(pair, seed).run(everyMs)
 
 class PairRun {
-  readonly #site: Site
-  readonly #world: World
+  readonly #site: DeploymentContext
+  readonly #world: Environment
   readonly #history: History
   readonly #writes: readonly WriteKind[]
   readonly #calls = new Set<Promise<void>>()
@@ -43,10 +43,10 @@ class PairRun {
   #trouble = { fromMs: Number.POSITIVE_INFINITY, toMs: 0 }
 
   constructor(pair: Pair, seed: number) {
-    const world = new World(seed)
+    const world = new Environment(seed)
     const used: Feature[] = pair.map((name) => features[name])
     const staleMs = Math.max(
-      ...used.map(({ ofNamespace: one }) => one?.staleIfErrorMs ?? one?.staleWhileRevalidateMs ?? 0),
+      ...used.map(({ namespaceOptions: one }) => one?.staleIfErrorMs ?? one?.staleWhileRevalidateMs ?? 0),
     )
     const ttlMs = staleMs > 0 ? 2_000 : world.pick([2_000, 60_000])
     const history = new History(world, ttlMs + staleMs)
@@ -58,14 +58,14 @@ class PairRun {
       database.changes.push(change)
       for (const stream of site.streams) stream.write(change)
     }
-    const site: Site = {
+    const site: DeploymentContext = {
       pair,
-      world,
+      env: world,
       history,
       database,
       ttlMs,
       writeRow,
-      journals: new Journals(database, history, writeRow),
+      journals: new JournalTable(database, history, writeRow),
       store: pair.includes('no store')
         ? undefined
         : this.#failing(new MemoryCacheStore(world.clock, new MemoryBudget(2 ** 26))),
@@ -91,11 +91,11 @@ class PairRun {
     for (let count = isAlone ? 1 : 2; count > 0; count--) await this.#start(1)
     await this.#traffic(2_000, everyMs)
     await this.#expectHits('while healthy')
-    for (const { events } of this.#all)
+    for (const { eventTypes: events } of this.#all)
       for (const type of events) history.violations.push(`a healthy cache reported ${type}`)
 
     this.#trouble = { fromMs: world.nowMs, toMs: world.nowMs + OUTAGE_MS + RECOVERY_MS }
-    const endOutage = database.fail(world.pick(['hangs', 'refuses'] as const))
+    const endOutage = database.startOutage(world.pick(['hangs', 'refuses'] as const))
     if (this.#has('an outage of the store')) void this.#failStore()
     await this.#traffic(OUTAGE_MS, everyMs)
     endOutage()
@@ -114,7 +114,8 @@ class PairRun {
     for (const key of KEYS)
       if ((table.get(key) ?? 1) !== history.version(key)) history.violations.push(`a write was not saved: key ${key}`)
     for (const type of ['stale-entry', 'not-cacheable', 'changes-lost', 'invalidations-lost'])
-      if (this.#all.some(({ events }) => events.has(type))) history.violations.push(`unexpected event: ${type}`)
+      if (this.#all.some(({ eventTypes: events }) => events.has(type)))
+        history.violations.push(`unexpected event: ${type}`)
     return history
   }
 
@@ -147,8 +148,8 @@ class PairRun {
       for (let i = 0; i < READS_AT_ONCE; i++) this.#call(() => reader.read(keys))
       const key = world.pick(KEYS.slice(1))
       if (!this.#writing.has(key) && world.chance(everyMs / 500)) this.#call(() => this.#write(key))
-      await world.clock.advance(Math.min(endMs - world.nowMs, world.upTo(4 * everyMs)))
-      const { queries } = this.#site.database
+      await world.clock.advance(Math.min(endMs - world.nowMs, world.randomMs(4 * everyMs)))
+      const { pendingQueries: queries } = this.#site.database
       if (queries > QUERIES_MAX * this.#serving.length) this.#history.violations.push(`too many queries: ${queries}`)
     }
   }
@@ -178,14 +179,14 @@ class PairRun {
     const version = history.version(key)
     if (version === before) return
     const requirement = { key, version, reason: `${kind} had returned` }
-    if (kind !== 'external') history.require(0, { ...requirement, only: writer.process })
+    if (kind !== 'external') history.requireVersion(0, { ...requirement, onlyProcess: writer.process })
     if (kind !== 'external' && this.#site.store !== undefined) {
-      return history.require(this.#has('eventual') ? LAG_MS : 0, requirement)
+      return history.requireVersion(this.#has('eventual') ? LAG_MS : 0, requirement)
     }
     const lagMs = this.#has('following a log') || this.#has('writeBehind') ? TAKEOVER_MS : LAG_MS
     void world.wait(lagMs).then(() => {
       const isDelayed = world.nowMs >= this.#trouble.fromMs && world.nowMs - lagMs < this.#trouble.toMs
-      history.require(isDelayed ? Math.max(0, this.#trouble.toMs - world.nowMs) : 0, requirement)
+      history.requireVersion(isDelayed ? Math.max(0, this.#trouble.toMs - world.nowMs) : 0, requirement)
     })
   }
 
@@ -196,7 +197,7 @@ class PairRun {
     for (let round = 0; round < 4; round++) {
       const readers = this.#serving.filter(({ owners }) => owners === undefined || owners.leaseOf('0'))
       const hits: boolean[] = []
-      for (const reader of readers) hits.push(await clock.advanceUntil(reader.hits(0)))
+      for (const reader of readers) hits.push(await clock.advanceUntil(reader.readIsHit(0)))
       if (hits.length > 0 && hits.every(Boolean)) return
       await clock.advance(250)
     }
@@ -210,7 +211,7 @@ class PairRun {
     this.#isStoreDown = true
     await world.wait(3_000)
     this.#isStoreDown = false
-    this.#history.window = { fromMs: world.nowMs, toMs: world.nowMs + LAG_MS }
+    this.#history.failoverWindow = { fromMs: world.nowMs, toMs: world.nowMs + LAG_MS }
   }
 
   #failing(store: CacheBackend): CacheBackend {

@@ -1,9 +1,15 @@
 // One run of the simulation: three processes read and write two keys for a few virtual seconds while faults happen.
 import type { NamespaceOptions } from '../../../src/cache/index.js'
 import { Application, WRITE_TIMEOUT_MS, type WriteKind } from './application.js'
+import {
+  createFaultyStore,
+  Environment,
+  type FaultFocus,
+  type FaultyStore,
+  type SimulatedProcess,
+} from './environment.js'
 import { History } from './history.js'
 import type { Library } from './library.js'
-import { type FaultyStore, type Focus, faultyStore, type Process, World } from './world.js'
 
 const RUN_MS = 4_000
 /** How long old values can stay after the last process has moved to the new primary. */
@@ -13,7 +19,7 @@ const FAULTS = ['pause', 'crash', 'eviction', 'outage'] as const
 interface Scenario {
   readonly options: NamespaceOptions<number, number> & { readonly ttlMs?: number }
   readonly writes: readonly WriteKind[]
-  readonly focus?: Focus
+  readonly focus?: FaultFocus
 }
 
 const tags = (_version: number, key: number) => [`tag of ${key}`]
@@ -44,25 +50,29 @@ export type ScenarioName = keyof typeof scenarios
 export async function simulate(library: Library, name: ScenarioName, seed: number): Promise<History> {
   const { options, writes, focus }: Scenario = scenarios[name]
   const { consistency, ttlMs = 60_000, staleIfErrorMs = 0 } = options
-  const world = new World(seed, focus)
+  const world = new Environment(seed, focus)
   const history = new History(world, consistency === 'strong' ? 0 : ttlMs + staleIfErrorMs)
-  const store = faultyStore(library, world)
+  const store = createFaultyStore(library, world)
   const setting = {
     library,
-    world,
+    env: world,
     history,
     store,
     options,
     queryMs: focus ? 20 : world.pick([20, 300, 1_400]),
-    locked: new Map(),
+    lockedUntilMs: new Map(),
   }
   const faults = FAULTS.filter((fault) => world.chance(0.5) && (focus === undefined || fault === 'eviction'))
   const endMs = world.nowMs + RUN_MS + (focus === 'failover' ? FAILOVER_MS : 0)
-  const running = new Set<{ readonly process: Process }>()
+  const running = new Set<{ readonly process: SimulatedProcess }>()
 
   /** Starts calls at random times, without waiting for the earlier ones. */
-  async function repeat(process: Process, everyMs: number, call: () => Promise<void>): Promise<void> {
-    for (await process.wait(world.upTo(everyMs)); world.nowMs < endMs; await process.wait(world.upTo(everyMs))) {
+  async function repeat(process: SimulatedProcess, everyMs: number, call: () => Promise<void>): Promise<void> {
+    for (
+      await process.wait(world.randomMs(everyMs));
+      world.nowMs < endMs;
+      await process.wait(world.randomMs(everyMs))
+    ) {
       const started = { process }
       running.add(started)
       void call().then(() => running.delete(started))
@@ -82,11 +92,11 @@ export async function simulate(library: Library, name: ScenarioName, seed: numbe
   if (focus === 'failover') void failOver(world, store, processes, history)
 
   while (world.nowMs < endMs) {
-    await world.clock.advance(world.upTo(400))
+    await world.clock.advance(world.randomMs(400))
     const [fault, process] = [world.pick(faults), world.pick(processes)]
     if (fault === 'eviction') store.evict()
-    if (fault === 'pause' && world.chance(0.3)) process.pausedUntilMs = world.nowMs + world.upTo(2_500)
-    if (fault === 'outage' && world.chance(0.4)) process.disconnectedUntilMs = world.nowMs + world.upTo(1_500)
+    if (fault === 'pause' && world.chance(0.3)) process.pausedUntilMs = world.nowMs + world.randomMs(2_500)
+    if (fault === 'outage' && world.chance(0.4)) process.disconnectedUntilMs = world.nowMs + world.randomMs(1_500)
     if (fault === 'crash' && world.chance(0.04)) process.hasCrashed = true
   }
   await world.clock
@@ -95,22 +105,27 @@ export async function simulate(library: Library, name: ScenarioName, seed: numbe
   return history
 }
 
-async function restartAgainAndAgain(world: World, store: FaultyStore, endMs: number): Promise<void> {
+async function restartAgainAndAgain(world: Environment, store: FaultyStore, endMs: number): Promise<void> {
   while (world.nowMs < endMs) {
-    await world.wait(world.upTo(1_500))
+    await world.wait(world.randomMs(1_500))
     const snapshot = store.fork()
-    await world.wait(world.upTo(2_000))
+    await world.wait(world.randomMs(2_000))
     store.restartFrom(snapshot)
   }
 }
 
 /** A replica is promoted. The old primary takes writes until each process has moved. */
-async function failOver(world: World, store: FaultyStore, processes: Process[], history: History): Promise<void> {
-  await world.wait(world.upTo(1_000))
+async function failOver(
+  world: Environment,
+  store: FaultyStore,
+  processes: SimulatedProcess[],
+  history: History,
+): Promise<void> {
+  await world.wait(world.randomMs(1_000))
   const promoted = store.fork()
-  history.window = { fromMs: world.nowMs, toMs: Number.POSITIVE_INFINITY }
+  history.failoverWindow = { fromMs: world.nowMs, toMs: Number.POSITIVE_INFINITY }
   await Promise.all(
-    processes.map((process) => world.wait(world.pick([1, 1_500])).then(() => (process.movedTo = promoted))),
+    processes.map((process) => world.wait(world.pick([1, 1_500])).then(() => (process.newPrimary = promoted))),
   )
-  history.window.toMs = world.nowMs + FAILOVER_MS
+  history.failoverWindow.toMs = world.nowMs + FAILOVER_MS
 }

@@ -8,10 +8,15 @@ import { postgresFence } from '../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { PostgresFixture } from '../../stores/postgres/harness.js'
 import { ORMS_FOLDER } from '../../stores/shared/sql/opened-orm.js'
-import * as copies from '../adapters/copies.js'
-import { recordingEnds } from '../adapters/ends.js'
-import { Gate, LONG_MS, openCache } from '../helpers.js'
-import { LIBRARIES, type Libraries, type Library, type Recipes } from './ambient-library.js'
+import * as copies from '../adapters/copied-adapters.js'
+import { recordTransactionEnds } from '../adapters/transaction-ends.js'
+import { Gate, LONG_TIMEOUT_MS, openCache } from '../helpers.js'
+import {
+  type AdapterFactories,
+  AMBIENT_LIBRARIES,
+  type AmbientLibrary,
+  type AmbientLibraryFactories,
+} from './ambient-library.js'
 
 const bench = PostgresFixture.forSuite()
 beforeAll(() =>
@@ -22,14 +27,14 @@ beforeAll(() =>
 
 let lastId = 0
 
-describe.each(LIBRARIES)('the cache with %s', (name) => {
-  let library: Library
+describe.each(AMBIENT_LIBRARIES)('the cache with %s', (name) => {
+  let library: AmbientLibrary
   /** Makes a further adapter, with the argument that the library was opened with. */
-  let adapterFrom: (recipes: Recipes) => AmbientTransactions
+  let adapterFrom: (recipes: AdapterFactories) => AmbientTransactions
   let argument: unknown
   beforeAll(async () => {
-    const libraries: Libraries = (await import(new URL('ambient.ts', ORMS_FOLDER).href)).libraries
-    const remembering = (adapter: keyof Recipes) => (given: unknown) => {
+    const libraries: AmbientLibraryFactories = (await import(new URL('ambient.ts', ORMS_FOLDER).href)).libraries
+    const remembering = (adapter: keyof AdapterFactories) => (given: unknown) => {
       argument = given
       adapterFrom = (recipes) => recipes[adapter](given as never)
       return adapterFrom(exported)
@@ -44,16 +49,16 @@ describe.each(LIBRARIES)('the cache with %s', (name) => {
 
   function setUpWith(adapter: AmbientTransactions, options: NamespaceOptions<number, unknown> = {}) {
     const id = ++lastId
-    const { ambientTransactions, ends } = recordingEnds(adapter)
+    const { ambientTransactions, ends } = recordTransactionEnds(adapter)
     const cache = openCache({ ambientTransactions })
     const load = async () => (await library.query(`select cents from prices where id = ${id}`))[0]?.cents
-    const prices = cache.namespace('prices', { load, loadTimeoutMs: LONG_MS, ttlMs: 600_000, ...options })
+    const prices = cache.namespace('prices', { load, loadTimeoutMs: LONG_TIMEOUT_MS, ttlMs: 600_000, ...options })
     const write = (assignment: string) =>
       prices.update(id, () => library.query(`update prices set ${assignment} where id = ${id}`))
     // A request that has begun outside the transaction, and waits until it is asked to read.
     const otherRequest = () => {
       const gate = new Gate()
-      const read = gate.pass().then(() => prices.get(id))
+      const read = gate.wait().then(() => prices.get(id))
       return () => Promise.resolve(gate.open()).then(() => read)
     }
     return { id, cache, prices, write, otherRequest, ends }
@@ -234,7 +239,7 @@ describe.each(LIBRARIES)('the cache with %s', (name) => {
 
   it('passes its transaction to fence.admit', async () => {
     const fence = postgresFence()
-    await fence.install(bench.pool())
+    await fence.install(bench.createPool())
     const admit = (token: number) =>
       library.transactional(() => fence.admit(library.tx(), { key: name, claim: `${token}`, holder: 'test', token }))
     await admit(2)

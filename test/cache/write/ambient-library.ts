@@ -5,16 +5,16 @@ import type { typeormTransactions } from '../../../src/cache/adapters/typeorm.js
 import type { AmbientTransactions } from '../../../src/cache/types.js'
 import type { OrmObject } from '../../../src/stores/shared/sql/orms.js'
 
-export const LIBRARIES = ['typeorm-transactional', 'nestjs-cls', 'Sequelize', 'MikroORM'] as const
+export const AMBIENT_LIBRARIES = ['typeorm-transactional', 'nestjs-cls', 'Sequelize', 'MikroORM'] as const
 
 /** The adapters of `holdfast/cache`, or an application's copies. Compiling ambient.ts checks their types. */
-export interface Recipes {
+export interface AdapterFactories {
   readonly typeormTransactions: typeof typeormTransactions
   readonly sequelizeTransactions: typeof sequelizeTransactions
   readonly mikroOrmTransactions: typeof mikroOrmTransactions
 }
 
-export interface Library {
+export interface AmbientLibrary {
   readonly ambientTransactions: AmbientTransactions
   transactional<T>(work: () => Promise<T>): Promise<T>
   savepoint<T>(work: () => Promise<T>): Promise<T>
@@ -25,4 +25,7 @@ export interface Library {
   close(): unknown
 }
 
-export type Libraries = Record<(typeof LIBRARIES)[number], (url: string, recipes: Recipes) => Promise<Library>>
+export type AmbientLibraryFactories = Record<
+  (typeof AMBIENT_LIBRARIES)[number],
+  (url: string, recipes: AdapterFactories) => Promise<AmbientLibrary>
+>

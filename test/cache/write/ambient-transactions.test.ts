@@ -8,7 +8,7 @@ import {
   type NamespaceOptions,
 } from '../../../src/cache/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
-import { asyncStorage } from '../../async-storage.js'
+import { createAsyncStorage } from '../../async-storage.js'
 import { Gate, openCache, type Row, Table, versionOf } from '../helpers.js'
 
 const UNCOMMITTED = 99
@@ -21,14 +21,14 @@ interface Connection {
 function setUp(options: NamespaceOptions<number, Row> = {}, changed: Partial<AmbientTransactions> = {}) {
   const clock = new VirtualClock()
   const table = new Table()
-  const storage = asyncStorage<Connection>()
+  const storage = createAsyncStorage<Connection>()
   const ambientTransactions: AmbientTransactions<Connection> = {
     current: () => storage.getStore(),
     onEnd: (connection, end) => void Object.assign(connection, { end }),
     ...changed,
   }
   const cache = openCache({ clock, ambientTransactions })
-  const inside = asyncStorage<true>()
+  const inside = createAsyncStorage<true>()
   const load = async (id: number) => {
     const row = await table.load(id)
     return { ...(row as Row), ...(inside.getStore() && { version: UNCOMMITTED }) }
@@ -66,7 +66,7 @@ const ENTRANCES: Record<string, (world: World, work: () => Promise<unknown>) => 
 
 /** Rows that only a query with the tenant in its async context can see. */
 function tenantRows(cache: World['cache'], options: NamespaceOptions<number, string[]> = {}, name = 'blocked') {
-  const tenant = asyncStorage<string>()
+  const tenant = createAsyncStorage<string>()
   const countries = ['XX']
   const load = async (_: number) => (tenant.getStore() === undefined ? [] : [...countries])
   const blocked = cache.namespace(name, { load, ...options })
@@ -211,7 +211,7 @@ describe('the fill of hitsInTransactions', () => {
         async load(id: number) {
           const rows = await load(id)
           if (rows.length > 0) return rows
-          await gate.pass()
+          await gate.wait()
           return how === 'throws' ? Promise.reject(new Error('no tenant')) : rows
         },
       })
@@ -229,7 +229,7 @@ describe('the fill of hitsInTransactions', () => {
     table.error = new Error('down')
     gate.open()
     await clock.advance(100)
-    expect(cache.types()).toEqual(['load-failed'])
+    expect(cache.eventTypes()).toEqual(['load-failed'])
   })
 
   it('is left out without the option, and without a loader of the namespace', async () => {
@@ -237,7 +237,7 @@ describe('the fill of hitsInTransactions', () => {
     const bare = cache.namespace<number, Row | undefined>('bare', { hitsInTransactions: true })
     await explicit(() => Promise.all([rows.get(1), bare.get(1, table.load)]))
     await clock.advance(100)
-    expect([table.loads, cache.types()]).toEqual([2, []])
+    expect([table.loads, cache.eventTypes()]).toEqual([2, []])
   })
 })
 
@@ -286,7 +286,7 @@ it('cache.transaction inside an ambient transaction invalidates at its own end, 
 it('concurrent transactions each send their own invalidations', async () => {
   const { rows, table, ambient, seen } = setUp()
   const gate = new Gate()
-  const slow = ambient(() => rows.invalidate(1).then(() => gate.pass().then(() => table.write(1))))
+  const slow = ambient(() => rows.invalidate(1).then(() => gate.wait().then(() => table.write(1))))
   await seen(2)
   await ambient(() => rows.invalidate(table.write(2).id))
   expect([await seen(1), await seen(2)]).toEqual([1, 2])
@@ -350,11 +350,11 @@ it.each([
 it.each(['before', 'during'])(
   'if a request begins a transaction %s its shared load, it keeps its tenant, and shares and caches nothing',
   async (when) => {
-    const request = asyncStorage<{ transaction?: object }>()
+    const request = createAsyncStorage<{ transaction?: object }>()
     const current = () => request.getStore()?.transaction
     const gate = new Gate()
     const load = (_: number) =>
-      gate.pass().then(() => (current() ? 'uncommitted' : request.getStore() ? 'committed' : 'no tenant'))
+      gate.wait().then(() => (current() ? 'uncommitted' : request.getStore() ? 'committed' : 'no tenant'))
     const cache = openCache({ ambientTransactions: { current, onEnd() {} } })
     const rows = cache.namespace('rows', { load })
     const other = () => request.run({}, () => rows.get(1))
@@ -387,7 +387,7 @@ it.each([{ hitsInTransactions: true }, { verifyRate: 1 }])(
 )
 
 it("a shared load keeps its request's async context", async () => {
-  const tenant = asyncStorage<string>()
+  const tenant = createAsyncStorage<string>()
   const tenants = setUp().cache.namespace('tenants', { load: (_: number) => tenant.getStore() })
   expect(await tenant.run('a', () => tenants.get(1))).toBe('a')
 })
@@ -398,5 +398,5 @@ it('verifyRate checks the hits of transactions', async () => {
   table.write(1)
   await ambient(() => rows.get(1))
   await clock.advance(15_000)
-  expect(cache.types()).toEqual(['stale-entry'])
+  expect(cache.eventTypes()).toEqual(['stale-entry'])
 })

@@ -17,7 +17,7 @@ import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { LATEST_FOLDER } from '../../stores/shared/sql/opened-orm.js'
-import { Gate, LONG_MS, openCache, range } from '../helpers.js'
+import { Gate, LONG_TIMEOUT_MS, openCache, range } from '../helpers.js'
 
 const SELECT = 'select id, n from counters'
 const INCREMENT = 'update counters set n = n + 1'
@@ -118,7 +118,7 @@ drivers.Prisma = () => {
   const adapter = new (require('@prisma/adapter-pg').PrismaPg)({ connectionString: database.url })
   const db = new (require('@prisma/client').PrismaClient)({
     adapter,
-    transactionOptions: { maxWait: LONG_MS, timeout: LONG_MS },
+    transactionOptions: { maxWait: LONG_TIMEOUT_MS, timeout: LONG_TIMEOUT_MS },
   })
   return {
     read: () => db.counters.findFirst(),
@@ -140,7 +140,7 @@ drivers['Prisma 8'] = async () => {
 function setUp(consistency: 'read-after-write' | 'strong', load: () => Promise<unknown>) {
   const clock = new VirtualClock()
   const cache = openCache({ clock, store: redisCacheStore(redis, { prefix: randomUUID() }) })
-  return { clock, cache, counters: cache.namespace('counters', { consistency, load, loadTimeoutMs: LONG_MS }) }
+  return { clock, cache, counters: cache.namespace('counters', { consistency, load, loadTimeoutMs: LONG_TIMEOUT_MS }) }
 }
 
 it.each([
@@ -164,7 +164,7 @@ it.each([
     Decimal: { class: Prisma.Decimal, encode: String, decode: (text: string) => new Prisma.Decimal(text) },
   }
   const cache = openCache({ types })
-  const notes = cache.namespace('notes', { load, loadTimeoutMs: LONG_MS })
+  const notes = cache.namespace('notes', { load, loadTimeoutMs: LONG_TIMEOUT_MS })
   await notes.get(1)
   const computed = { price: new Prisma.Decimal('1.5') }
   expect(await notes.get(1)).toEqual([{ id: '1.5', ...computed }, { id: '1.5', ...computed }, computed, computed])
@@ -184,7 +184,7 @@ describe.each(Object.entries(drivers))('with %s', (_, connect) => {
     const { cache, counters } = setUp(consistency, driver.read)
     const before = await counters.get(1)
     const gate = new Gate()
-    const changing = cache.transaction(() => driver.change(() => counters.invalidate(1).then(gate.pass)))
+    const changing = cache.transaction(() => driver.change(() => counters.invalidate(1).then(gate.wait)))
     await gate.reached
     for (const _ of range(3)) expect(await counters.get(1)).toEqual(before)
     gate.open()

@@ -5,10 +5,10 @@ import type { CacheOptions, NamespaceOptions } from '../../../src/cache/index.js
 import { systemClock } from '../../../src/core/clock.js'
 import { postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { openCache, range } from '../helpers.js'
-import { LASTING, useServers, type World } from '../patterns/world.js'
+import { type CacheFixture, NO_EXPIRY, useServers } from '../patterns/fixture.js'
 
 const newWorld = useServers()
 const AT_CLOSE = 3_600_000
@@ -30,7 +30,7 @@ interface Release extends Pick<NamespaceOptions<number, never>, 'shapeVersion' |
 }
 
 function start(
-  world: World,
+  world: CacheFixture,
   { field = 'n', types = {}, everyMs = AT_CLOSE, coalesce = false, maxEntries = 500, ...options }: Release,
 ) {
   const store = redisCacheStore(world.client, { prefix: world.url })
@@ -50,7 +50,7 @@ function start(
     delete: (tx, ids) => tx.query('delete from items where id = any($1)', [ids]),
   })
   const load = async (id: number) => ({ [field]: (await world.load(id)) as number })
-  return { cache, items: cache.namespace('items', { ...LASTING, ...options, load, writeBehind }) }
+  return { cache, items: cache.namespace('items', { ...NO_EXPIRY, ...options, load, writeBehind }) }
 }
 
 const OLD = { shapeVersion: 1 }
@@ -58,7 +58,7 @@ const NEW = { shapeVersion: 'é\0', field: 'count' }
 const json = { encode: (value: unknown) => JSON.stringify(value), decode: (text: string) => JSON.parse(text) }
 const types = { Count: { class: Count, encode: ({ n }: Count) => n, decode: (n: number) => new Count(n) } }
 
-const savedIn = async ({ pool }: World, id: number) =>
+const savedIn = async ({ pool }: CacheFixture, id: number) =>
   (await pool.query('select n from saved where id = $1 order by place', [id])).rows.map(({ n }) => n)
 
 it.each<[string, Release, Release]>([
@@ -89,7 +89,7 @@ it('a key of a class in types is saved as an instance, and only by a release wit
   const saved: unknown[] = []
   const save = async (_: unknown, entries: readonly unknown[]) => void saved.push(...entries)
   const writeBehind = postgresJournal<Count, number>(world.pool, { everyMs: AT_CLOSE, save })
-  await cache.namespace('items', { ...LASTING, load: () => 0, writeBehind }).set(new Count(1), 7)
+  await cache.namespace('items', { ...NO_EXPIRY, load: () => 0, writeBehind }).set(new Count(1), 7)
   const other = start(world, { everyMs: 20 })
   await other.items.set(2, { n: 8 })
   await waitUntil('the other key', () => world.load(2))

@@ -7,14 +7,14 @@ import { systemClock } from '../../../src/core/clock.js'
 import { type PostgresJournalOptions, postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { captureWarnings } from '../../core/printed.js'
-import { skippingClock } from '../../servers/skipping-clock.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
+import { createSkippingClock } from '../../servers/skipping-clock.js'
 import { waitUntil } from '../../servers/waiting.js'
-import { pgPool } from '../../stores/postgres/clients.js'
+import { createPgPool } from '../../stores/postgres/clients.js'
 import { Gate } from '../gate.js'
 import { openCache, range } from '../helpers.js'
-import { LASTING, useServers, type World } from '../patterns/world.js'
-import { patientCache } from './closing.js'
+import { type CacheFixture, NO_EXPIRY, useServers } from '../patterns/fixture.js'
+import { openCacheWithCloseControl } from './close-timeout.js'
 
 const newWorld = useServers()
 const AT_CLOSE = 3_600_000
@@ -37,10 +37,10 @@ function itemsOf(cache: Pick<ReturnType<typeof createCache>, 'namespace'>, pool:
   })
   const load = async (id: number): Promise<number | undefined> =>
     (await pool.query('select n from items where id = $1', [id])).rows[0]?.n
-  return cache.namespace('items', { ...LASTING, load, writeBehind })
+  return cache.namespace('items', { ...NO_EXPIRY, load, writeBehind })
 }
 
-async function lockRow({ pool }: World, id: number): Promise<PoolClient> {
+async function lockRow({ pool }: CacheFixture, id: number): Promise<PoolClient> {
   const connection = await pool.connect()
   onTestFinished(() => connection.release(true))
   await connection.query(`begin; select from items where id = ${id} for update`)
@@ -53,7 +53,8 @@ it.each(['prefix', 'schema', 'owner'])(
     captureWarnings()
     const world = await newWorld()
     await world.pool.query('create schema other; create table other.items (like items including all)')
-    const otherPool = difference === 'schema' ? pgPool(world.url, { options: '-c search_path=other' }) : world.pool
+    const otherPool =
+      difference === 'schema' ? createPgPool(world.url, { options: '-c search_path=other' }) : world.pool
     onTestFinished(() => (otherPool === world.pool ? undefined : otherPool.end()))
     const store = (prefix: string) =>
       difference === 'prefix' ? { store: redisCacheStore(world.client, { prefix }) } : {}
@@ -74,7 +75,7 @@ it.each(['prefix', 'schema', 'owner'])(
 
 it('an entry of version 0.2, which has no owner, is read and saved', async () => {
   const world = await newWorld()
-  const cache = world.newCache()
+  const cache = world.openCache()
   const items = itemsOf(cache, world.pool, { everyMs: AT_CLOSE })
   await items.set(1, 7)
   await world.pool.query('update holdfast_journal set entry = format($$[%s,%s]$$, entry::json -> 0, entry::json -> 1)')
@@ -107,7 +108,7 @@ it('entries of another prefix are reported at the start, and those of another ow
 it('each retry of a locked row waits longer for it, and a batch waits only briefly', async () => {
   const world = await newWorld()
   const timeouts: string[] = []
-  const items = itemsOf(world.newCache(), world.pool, {
+  const items = itemsOf(world.openCache(), world.pool, {
     async save(tx, entries) {
       timeouts.push(`${entries.length}: ${(await tx.query('show lock_timeout')).rows[0].lock_timeout}`)
       if (!timeouts.includes('1: 3s')) throw Object.assign(new Error('locked'), { code: '55P03' })
@@ -122,12 +123,12 @@ it('each retry of a locked row waits longer for it, and a batch waits only brief
 
 it('after the Redis client has quit, close saves and resolves, unless an invalidation of the application is lost', async () => {
   const world = await newWorld()
-  const [first, second] = [world.newCache(), createCache({ store: redisCacheStore(world.client), onEvent() {} })]
+  const [first, second] = [world.openCache(), createCache({ store: redisCacheStore(world.client), onEvent() {} })]
   await itemsOf(first, world.pool, { everyMs: AT_CLOSE }).set(1, 1)
   const items = itemsOf(second, world.pool, { everyMs: AT_CLOSE, owner: 'second' })
   await world.client.quit()
   await first.close()
-  expect([await world.load(1), first.types().at(-1)]).toEqual([1, 'invalidations-lost'])
+  expect([await world.load(1), first.eventTypes().at(-1)]).toEqual([1, 'invalidations-lost'])
   await items.set(2, 1)
   await expect(second.close()).rejects.toThrow('undelivered')
 })
@@ -148,7 +149,7 @@ it('a locked row holds up its own key only, is printed, and is saved after its l
 
 it('close saves a row whose lock ends in time, and ends and reports behind a lock that lasts', async () => {
   const world = await newWorld()
-  const cache = patientCache(world)
+  const cache = openCacheWithCloseControl(world)
   const items = itemsOf(cache, world.pool, { everyMs: AT_CLOSE })
   const [brief] = [await lockRow(world, 1), await lockRow(world, 2)]
   await Promise.all(range(4).map((id) => items.set(id, 1)))
@@ -156,7 +157,7 @@ it('close saves a row whose lock ends in time, and ends and reports behind a loc
   await waitUntil('the key behind the locked rows', () => world.load(3))
   await brief.query('commit')
   await waitUntil('the row whose lock has ended', () => world.load(1))
-  await cache.endCloseTime()
+  await cache.expireCloseTimeout()
   await closing
   expect([await world.load(1), await world.count('holdfast_journal')]).toEqual([1, 1])
   expect(cache.events).toContainEqual(expect.objectContaining({ type: 'save-failed', key: 2 }))
@@ -165,7 +166,7 @@ it('close saves a row whose lock ends in time, and ends and reports behind a loc
 it('in a lock conflict with a statement of the application, save yields', async () => {
   const world = await newWorld()
   let statement: Promise<unknown> | undefined
-  const items = itemsOf(world.newCache(), world.pool, {
+  const items = itemsOf(world.openCache(), world.pool, {
     async save(tx, entries) {
       for (const entry of entries) {
         await upsert(tx, [entry])
@@ -185,7 +186,7 @@ it.each(['pg', 'postgres.js'])(
   'with %s, a hung save holds up its own key only, and cannot write later',
   async (kind) => {
     const world = await newWorld()
-    const [clock, saveTimeoutMs] = [skippingClock(), 20_000]
+    const [clock, saveTimeoutMs] = [createSkippingClock(), 20_000]
     const cache = openCache({ clock, store: redisCacheStore(world.client, { prefix: world.prefix }) })
     const [gate, sql] = [new Gate(), postgresJs(world.url)]
     onTestFinished(() => sql.end({ timeout: 1 }))
@@ -198,7 +199,7 @@ it.each(['pg', 'postgres.js'])(
         const run = async (text: string) => (kind === 'pg' ? tx.query(text) : (tx as never as typeof sql).unsafe(text))
         if (entries.some(([id]) => id === 13) && ++hangs <= 2) {
           lateWrites.push(
-            gate.pass().then(() =>
+            gate.wait().then(() =>
               run('update items set n = 99').then(
                 () => 'written',
                 () => 'refused',
@@ -223,19 +224,19 @@ it.each(['pg', 'postgres.js'])(
 
 it('close ends while save hangs, reports it, and leaves the value in the journal', async () => {
   const world = await newWorld()
-  const [cache, gate] = [patientCache(world), new Gate()]
-  await itemsOf(cache, world.pool, { saveTimeoutMs: AT_CLOSE, save: gate.pass }).set(1, 1)
+  const [cache, gate] = [openCacheWithCloseControl(world), new Gate()]
+  await itemsOf(cache, world.pool, { saveTimeoutMs: AT_CLOSE, save: gate.wait }).set(1, 1)
   await gate.reached
-  await Promise.all([cache.close(), cache.endCloseTime()])
+  await Promise.all([cache.close(), cache.expireCloseTimeout()])
   expect(cache.events[0]).toMatchObject({ type: 'save-failed', cause: { message: expect.stringContaining('close()') } })
   expect(await world.count('holdfast_journal')).toBe(1)
 })
 
 it('delete wins over earlier values, also one that is being saved, and a later set wins over delete', async () => {
   const world = await newWorld()
-  const [gate, cache] = [new Gate(), world.newCache()]
+  const [gate, cache] = [new Gate(), world.openCache()]
   onTestFinished(() => gate.open())
-  const saving = itemsOf(world.newCache(), world.pool, { save: (tx, all) => gate.pass().then(() => upsert(tx, all)) })
+  const saving = itemsOf(world.openCache(), world.pool, { save: (tx, all) => gate.wait().then(() => upsert(tx, all)) })
   const items = itemsOf(cache, world.pool, { everyMs: AT_CLOSE })
   await saving.set(100, 1)
   await gate.reached
@@ -251,7 +252,7 @@ it('delete wins over earlier values, also one that is being saved, and a later s
 it('deletes that wait for a running batch leave the pool to the application', async () => {
   const world = await newWorld()
   const gate = new Gate()
-  const items = itemsOf(world.newCache(), world.pool, { save: gate.pass, saveTimeoutMs: 60_000 })
+  const items = itemsOf(world.openCache(), world.pool, { save: gate.wait, saveTimeoutMs: 60_000 })
   await items.set(100, 1)
   await gate.reached
   const deletes = Promise.all(range(30).map((id) => items.delete(id)))
@@ -264,9 +265,9 @@ it('deletes that wait for a running batch leave the pool to the application', as
 
 it('a delete behind a row lock lets other keys be saved, and a failed delete keeps the unsaved value', async () => {
   const world = await newWorld()
-  const [items, lock] = [itemsOf(world.newCache(), world.pool, { saveTimeoutMs: 60_000 }), await lockRow(world, 1)]
+  const [items, lock] = [itemsOf(world.openCache(), world.pool, { saveTimeoutMs: 60_000 }), await lockRow(world, 1)]
   await items.set(1, 5)
-  const failing = itemsOf(world.newCache(), world.pool, { delete: () => Promise.reject(new Error('refused')) })
+  const failing = itemsOf(world.openCache(), world.pool, { delete: () => Promise.reject(new Error('refused')) })
   await expect(failing.delete(1)).rejects.toThrow('refused')
   expect(await items.get(1)).toBe(5)
   const deleting = items.delete(1)
@@ -279,13 +280,13 @@ it('a delete behind a row lock lets other keys be saved, and a failed delete kee
 
 it('a delete of no keys does not call the delete function', async () => {
   const world = await newWorld()
-  const items = itemsOf(world.newCache(), world.pool, { delete: () => Promise.reject(new Error('called')) })
+  const items = itemsOf(world.openCache(), world.pool, { delete: () => Promise.reject(new Error('called')) })
   await expect(items.delete([])).resolves.toBeUndefined()
 })
 
 it('a delete that hangs rejects after saveTimeoutMs', async () => {
   const [world, clock, gate] = [await newWorld(), new VirtualClock(), new Gate()]
-  const options = { everyMs: AT_CLOSE, saveTimeoutMs: 60_000, delete: gate.pass }
+  const options = { everyMs: AT_CLOSE, saveTimeoutMs: 60_000, delete: gate.wait }
   const deleting = itemsOf(openCache({ clock }), world.pool, options)
     .delete(1)
     .catch((error) => error)
@@ -306,11 +307,13 @@ it('delete names what it needs', async () => {
 
 it('invalidate keeps an unsaved value, and after the save a deleted row is not found', async () => {
   const world = await newWorld()
-  const cache = world.newCache()
+  const cache = world.openCache()
   const save: Options['save'] = async (tx, all) => {
     for (const entry of all) await tx.query('update items set n = $2 where id = $1', [...entry])
   }
-  const [writer, reader] = [cache, world.newCache()].map((one) => itemsOf(one, world.pool, { save, everyMs: AT_CLOSE }))
+  const [writer, reader] = [cache, world.openCache()].map((one) =>
+    itemsOf(one, world.pool, { save, everyMs: AT_CLOSE }),
+  )
   await Promise.all([writer?.set(1, 1), writer?.set(2, 1)])
   await world.pool.query('delete from items where id = 1')
   await writer?.invalidate([1, 2])
@@ -323,7 +326,7 @@ it.each([[[1]], [[1, 2]]])(
   'of the refused keys %j, one that is deleted from the journal leaves the cache',
   async (ids) => {
     const world = await newWorld()
-    const cache = world.newCache()
+    const cache = world.openCache()
     const items = itemsOf(cache, world.pool)
     for (const id of ids) await items.set(id, -id)
     await waitUntil('the refusal', () => cache.events[0])

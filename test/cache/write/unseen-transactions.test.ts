@@ -4,9 +4,9 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import * as adapters from '../../../src/cache/index.js'
 import type { AmbientTransactions } from '../../../src/cache/types.js'
 import { PostgresFixture } from '../../stores/postgres/harness.js'
-import { loadLibraries } from '../../stores/shared/sql/opened-orm.js'
-import { Gate, LONG_MS, openCache } from '../helpers.js'
-import type { Library } from './ambient-library.js'
+import { loadAmbientLibraries } from '../../stores/shared/sql/opened-orm.js'
+import { Gate, LONG_TIMEOUT_MS, openCache } from '../helpers.js'
+import type { AmbientLibrary } from './ambient-library.js'
 
 const bench = PostgresFixture.forSuite()
 beforeAll(() =>
@@ -25,9 +25,9 @@ async function cachedAfter(change: Change, isWrapped: boolean, ambientTransactio
   const id = ++lastId
   const cache = openCache(ambientTransactions ? { ambientTransactions } : {})
   const load = async () => (await bench.server.sql('select n from counters where id = $1', [id]))[0]?.n
-  const counters = cache.namespace('counters', { load, loadTimeoutMs: LONG_MS, ttlMs: 600_000 })
+  const counters = cache.namespace('counters', { load, loadTimeoutMs: LONG_TIMEOUT_MS, ttlMs: 600_000 })
   const gate = new Gate()
-  const otherRequest = gate.pass().then(() => counters.get(id))
+  const otherRequest = gate.wait().then(() => counters.get(id))
   const run = () =>
     change(id, async () => {
       await counters.invalidate(id)
@@ -39,9 +39,9 @@ async function cachedAfter(change: Change, isWrapped: boolean, ambientTransactio
 }
 
 describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s', (name) => {
-  let library: Library
+  let library: AmbientLibrary
   beforeAll(async () => {
-    library = await (await loadLibraries())[name](bench.server.url, adapters)
+    library = await (await loadAmbientLibraries())[name](bench.server.url, adapters)
   })
   afterAll(() => library?.close())
 
@@ -56,7 +56,7 @@ describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s
 
   const changes: Record<string, Change> = {
     'dataSource.transaction': (id, invalidate) =>
-      Object(library.tx()).dataSource.transaction(async (tx: Pick<Library, 'query'>) => {
+      Object(library.tx()).dataSource.transaction(async (tx: Pick<AmbientLibrary, 'query'>) => {
         await tx.query(`update counters set n = 1 where id = ${id}`)
         await invalidate()
       }),
@@ -87,7 +87,7 @@ describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s
 it.each(['nestjs-cls with Prisma', 'nestjs-cls with Drizzle'] as const)(
   '%s leaves the old row cached, unless its transaction is wrapped',
   async (name) => {
-    const { transactional, query, close } = await (await loadLibraries())[name](bench.server.url)
+    const { transactional, query, close } = await (await loadAmbientLibraries())[name](bench.server.url)
     onTestFinished(async () => void (await close()))
     const change: Change = (id, invalidate) =>
       transactional(() => query(`update counters set n = 1 where id = ${id}`).then(invalidate))

@@ -6,23 +6,23 @@ import { postgresJournal } from '../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { Gate } from '../gate.js'
 import { openCache, range } from '../helpers.js'
-import { LASTING, useServers, type World } from '../patterns/world.js'
-import { patientCache } from './closing.js'
+import { type CacheFixture, NO_EXPIRY, useServers } from '../patterns/fixture.js'
+import { openCacheWithCloseControl } from './close-timeout.js'
 
 const newWorld = useServers()
 
 /** By default it saves only when the cache is closed. */
 function open(
-  world: World,
+  world: CacheFixture,
   options: { everyMs?: number; coalesce?: boolean; maxEntries?: number; saveTimeoutMs?: number } = {},
   gate?: Gate,
 ) {
-  const cache = patientCache(world)
+  const cache = openCacheWithCloseControl(world)
   const writeBehind = postgresJournal(world.pool, {
     everyMs: 3_600_000,
     ...options,
     async save(tx, entries: readonly (readonly [number, number])[]) {
-      await gate?.pass()
+      await gate?.wait()
       await tx.query(
         `with new as (insert into saved (id, n) select * from unnest($1::int[], $2::int[]) returning *)
         update items set n = new.n from new where items.id = new.id`,
@@ -30,14 +30,14 @@ function open(
       )
     },
   })
-  const items = cache.namespace('items', { ...LASTING, load: (id: number) => world.load(id), writeBehind })
+  const items = cache.namespace('items', { ...NO_EXPIRY, load: (id: number) => world.load(id), writeBehind })
   return { cache, items, writeBehind }
 }
 
-const savedIn = async ({ pool }: World) =>
+const savedIn = async ({ pool }: CacheFixture) =>
   (await pool.query('select n from saved order by place')).rows.map(({ n }) => n)
 
-const secondWaits = (world: World) =>
+const secondWaits = (world: CacheFixture) =>
   waitUntil('the second waits', () => world.count("pg_locks where locktype = 'advisory' and not granted"))
 
 it('every process reads a value before it is saved, also after Redis has lost it', async () => {
@@ -148,8 +148,8 @@ it('close leaves the entries in the journal if another process is stuck in a bat
   onTestFinished(() => gate.open())
   await second.items.set(1, 1)
   await gate.reached
-  await Promise.all([second.cache.close(), secondWaits(world).then(second.cache.endCloseTime)])
-  expect([second.cache.types(), await world.count('holdfast_journal')]).toEqual([['save-failed'], 1])
+  await Promise.all([second.cache.close(), secondWaits(world).then(second.cache.expireCloseTimeout)])
+  expect([second.cache.eventTypes(), await world.count('holdfast_journal')]).toEqual([['save-failed'], 1])
   gate.open()
   await first.cache.close()
   expect(await savedIn(world)).toEqual([1])

@@ -4,10 +4,10 @@ import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { RedisServer } from '../../servers/redis.js'
 import {
-  beating,
   createWorkspace,
+  heartbeatCommand,
+  parseOrderedTokens,
   SHORT_TTL,
-  tokensInTurn,
   type Workspace,
   waitForNoProcess,
   waitForWaiter,
@@ -17,12 +17,12 @@ import { freezeHolder } from '../store-lock.js'
 
 const LONG_TTL = ['--ttl', '1h']
 
-const leaders = (at: Workspace) => tokensInTurn(at.lines('beats')).length
+const leaders = (at: Workspace) => parseOrderedTokens(at.lines('beats')).length
 
-async function leaderAndStandby(at: Workspace, ttl: readonly string[], command = beating({ stubborn: true })) {
+async function leaderAndStandby(at: Workspace, ttl: readonly string[], command = heartbeatCommand({ stubborn: true })) {
   const leader = at.start('elect', 'k', '--holder', 'first', ...ttl, '--', ...command)
   await waitUntil('the first process leads', () => leaders(at) === 1)
-  const standby = at.start('elect', 'k', '--holder', 'second', ...LONG_TTL, '--', ...beating())
+  const standby = at.start('elect', 'k', '--holder', 'second', ...LONG_TTL, '--', ...heartbeatCommand())
   await waitForWaiter(at, 'k', 'second')
   return { leader, standby }
 }
@@ -36,7 +36,7 @@ it.concurrent('after kill -9 of the leader its command is ended, and then the st
   leader.kill('SIGKILL')
   await waitUntil('the standby leads', () => leaders(at) === 2)
   standby.kill('SIGINT')
-  expect((await standby.ended).code).toBe(0)
+  expect((await standby.exited).code).toBe(0)
   await waitForNoProcess(at)
   expect(leaders(at)).toBe(2)
 })
@@ -64,7 +64,7 @@ it.concurrent('a leader that loses the store ends its command, leads again, and 
   onTestFinished(() => server.stop())
   const at = createWorkspace(onTestFinished)
   at.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
-  const leader = at.start('elect', 'k', ...SHORT_TTL, '--', ...beating())
+  const leader = at.start('elect', 'k', ...SHORT_TTL, '--', ...heartbeatCommand())
   await waitUntil('it leads', () => leaders(at) === 1)
   await server.freeze()
   await waitUntil('its command has ended', () => at.processes().length === 1)
@@ -72,7 +72,7 @@ it.concurrent('a leader that loses the store ends its command, leads again, and 
   await waitUntil('it leads again', () => leaders(at) === 2)
   await server.freeze()
   leader.kill('SIGTERM')
-  expect((await leader.ended).code).toBe(0)
+  expect((await leader.exited).code).toBe(0)
 })
 
 it.concurrent('revoke --wait returns when the leader has stopped, although the standby holds the key by then', async ({
@@ -100,7 +100,7 @@ it('after SIGTERM the command may finish, beyond --grace, and only then is the l
   const next = at.start('run', 'k', '--holder', 'next', '--wait', '1m', '--', 'sh', '-c', 'echo next >> log')
   await waitForWaiter(at, 'k', 'next')
   writeFileSync(at.file('go'), '')
-  expect([(await leader.ended).code, (await next.ended).code]).toEqual([0, 0])
+  expect([(await leader.exited).code, (await next.exited).code]).toEqual([0, 0])
   expect(at.lines('log')).toEqual(['start', 'term', 'end', 'next'])
 })
 
@@ -108,13 +108,13 @@ it('a standby exits with 0 on SIGTERM, and leaves the queue', async () => {
   const at = createWorkspace()
   const { standby } = await leaderAndStandby(at, LONG_TTL)
   standby.kill('SIGTERM')
-  expect(await standby.ended).toMatchObject({ code: 0, stdout: '', stderr: '' })
+  expect(await standby.exited).toMatchObject({ code: 0, stdout: '', stderr: '' })
   expect(JSON.parse((await at.holdfast('show', 'k', '--json')).stdout)).toMatchObject({ holder: 'first', waiters: [] })
 })
 
 it('a SIGUSR1 that a standby receives does not kill the command that it starts later', async () => {
   const at = createWorkspace()
-  const { leader, standby } = await leaderAndStandby(at, LONG_TTL, beating())
+  const { leader, standby } = await leaderAndStandby(at, LONG_TTL, heartbeatCommand())
   standby.kill('SIGUSR1')
   leader.kill('SIGTERM')
   await waitUntil(

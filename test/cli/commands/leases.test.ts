@@ -4,15 +4,15 @@ import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
 import { openStoreUrl } from '../../../src/cli/stores/index.js'
-import { createWorkspace, hold, letGo, MAIN, waitForWaiter, waitUntil } from '../harness.js'
+import { CLI_PATH, createWorkspace, releaseHolders, startHolder, waitForWaiter, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 describe('ls', () => {
   it('shows key, holder, token, remaining time, changes and waiters in aligned columns', async () => {
     const at = createWorkspace()
     await at.holdfast('run', 'a', '--', 'true')
-    const run = await hold(at, 'a', '--holder', 'first')
-    await hold(at, 'longer/key', '--holder', 'x')
+    const run = await startHolder(at, 'a', '--holder', 'first')
+    await startHolder(at, 'longer/key', '--holder', 'x')
     const waiting = at.start('run', 'a', '--holder', 'second', '--wait', 'forever', '--', 'true')
     await waitForWaiter(at, 'a', 'second')
     const { stdout, code } = await runCliInProcess(at, 'ls')
@@ -24,14 +24,14 @@ describe('ls', () => {
     expect(rows[1]).toMatch(/^longer\/key +x +\d+ +[\d.]+ s +1 +- +[\d.]+ \w+$/)
     expect(rows[0]?.indexOf('first')).toBe(heading.indexOf('HOLDER'))
     expect(rows[1]?.indexOf('x', 'longer/key'.length)).toBe(heading.indexOf('HOLDER'))
-    letGo(at)
-    expect((await run.ended).code).toBe(0)
-    expect((await waiting.ended).code).toBe(0)
+    releaseHolders(at)
+    expect((await run.exited).code).toBe(0)
+    expect((await waiting.exited).code).toBe(0)
   })
 
   it('prints JSON without the claims, which are secrets, and takes a prefix and --all', async () => {
     const at = createWorkspace()
-    await hold(at, 'jobs/one', '--holder', 'me')
+    await startHolder(at, 'jobs/one', '--holder', 'me')
     await at.holdfast('run', 'jobs/two', '--', 'true')
     const list = async (...args: string[]) =>
       JSON.parse((await runCliInProcess(at, 'ls', '--json', ...args)).stdout) as Record<string, unknown>[]
@@ -55,8 +55,8 @@ describe('ls', () => {
 
   it('escapes control characters, and keeps different names distinct', async () => {
     const at = createWorkspace()
-    await hold(at, 'red \x1b[31m\u202e\n', '--holder', 'a\tb')
-    await hold(at, 'red \\u{1b}')
+    await startHolder(at, 'red \x1b[31m\u202e\n', '--holder', 'a\tb')
+    await startHolder(at, 'red \\u{1b}')
     const { stdout } = await runCliInProcess(at, 'ls')
     expect(stdout).not.toMatch(/[^\x20-\x7e\n]/)
     expect(stdout).toContain('red \\u{1b}[31m\\u{202e}\\u{a}')
@@ -69,13 +69,13 @@ describe('ls', () => {
 describe('show', () => {
   it('shows a lease that is held, and one that is free', async () => {
     const at = createWorkspace()
-    const run = await hold(at, 'k', '--holder', 'me')
+    const run = await startHolder(at, 'k', '--holder', 'me')
     const held = await runCliInProcess(at, 'show', 'k')
     expect(held.stdout).toMatch(
       /^key {10}k\nstate {8}held\nholder {7}me\ntoken {8}\d+\nleft {9}[\d.]+ s of 30 s\nheld for .*\nchanges {6}1\nwaiting {6}-\n$/,
     )
-    letGo(at)
-    await run.ended
+    releaseHolders(at)
+    await run.exited
     expect((await runCliInProcess(at, 'show', 'k')).stdout).toMatch(/state {8}free\nlast holder {2}me\n/)
     expect(JSON.parse((await runCliInProcess(at, 'show', 'k', '--json')).stdout)).toMatchObject({
       key: 'k',
@@ -100,17 +100,17 @@ describe('watch', () => {
     const at = createWorkspace()
     const watch = at.start('watch', 'k')
     await waitUntil('it has started', () => watch.stdout().includes('unknown'))
-    const run = await hold(at, 'k', '--holder', 'me', '--ttl', '1h')
+    const run = await startHolder(at, 'k', '--holder', 'me', '--ttl', '1h')
     await waitUntil('it shows the holder', () =>
       /k {2}held by me \(token \d+, 1 change, .* left\)\n/.test(watch.stdout()),
     )
     await runCliInProcess(at, 'revoke', 'k')
     await waitUntil('it shows the revocation', () => /, revoked\)\n/.test(watch.stdout()))
-    letGo(at)
-    await run.ended
+    releaseHolders(at)
+    await run.exited
     await waitUntil('it shows that the key is free', () => /k {2}free \(token \d+, 1 change\)\n/.test(watch.stdout()))
     watch.kill('SIGINT')
-    expect(await watch.ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await watch.exited).toMatchObject({ code: 0, stderr: '' })
     expect(watch.stdout().trimEnd().split('\n')).toHaveLength(4)
   })
 
@@ -126,16 +126,16 @@ describe('watch', () => {
       changes: 1,
     })
     watch.kill('SIGTERM')
-    expect((await watch.ended).code).toBe(0)
+    expect((await watch.exited).code).toBe(0)
   })
 
   it('exits silently when its output pipe is closed', async () => {
     const at = createWorkspace()
     const reader = '{ head -n 1; exec <&-; touch closed; }'
-    const piped = at.spawn('sh', ['-c', `"${process.execPath}" "${MAIN}" watch k | ${reader}; echo done`])
+    const piped = at.spawn('sh', ['-c', `"${process.execPath}" "${CLI_PATH}" watch k | ${reader}; echo done`])
     await waitUntil('the pipe is closed', () => existsSync(at.file('closed')))
     await at.holdfast('run', 'k', '--', 'true')
-    await piped.ended
+    await piped.exited
     expect(piped.stdout()).toMatch(/unknown\ndone\n$/)
     expect(piped.stderr()).toBe('')
   })
@@ -145,7 +145,7 @@ describe('revoke', () => {
   it('says when the lease expires, and keeps other processes out until then', async () => {
     const at = createWorkspace()
     // The holder learns of the revocation at its renewal, which must come after all the checks.
-    const run = await hold(at, 'k', '--holder', 'me', '--ttl', '1h')
+    const run = await startHolder(at, 'k', '--holder', 'me', '--ttl', '1h')
     const { code, stdout, stderr } = await runCliInProcess(at, 'revoke', 'k')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     expect(stdout).toMatch(
@@ -158,7 +158,7 @@ describe('revoke', () => {
 
   it('--force frees the key at once, and warns that exclusion is broken', async () => {
     const at = createWorkspace()
-    await hold(at, 'k', '--holder', 'me')
+    await startHolder(at, 'k', '--holder', 'me')
     const { code, stdout, stderr } = await runCliInProcess(at, 'revoke', 'k', '--force')
     expect(code).toBe(0)
     expect(stdout).toMatch(/^freed k, held by me with token \d+\n$/)
@@ -179,7 +179,7 @@ describe('the store', () => {
   it('is by default a file in a private folder, whose path is printed on stderr', async () => {
     const at = createWorkspace()
     const env = { ...at.env, HOLDFAST_STORE: undefined }
-    const run = await at.spawn(process.execPath, [MAIN, 'run', 'k', '--', 'true'], env).ended
+    const run = await at.spawn(process.execPath, [CLI_PATH, 'run', 'k', '--', 'true'], env).exited
     const path = at.file('.local/state/holdfast/leases.db')
     expect(run).toMatchObject({
       code: 0,
@@ -189,9 +189,9 @@ describe('the store', () => {
     expect(statSync(at.file('.local/state/holdfast')).mode & 0o777).toBe(0o700)
 
     const elsewhere = { ...env, XDG_STATE_HOME: at.file('state ü%') }
-    expect((await at.spawn(process.execPath, [MAIN, 'run', 'other', '--', 'true'], elsewhere).ended).code).toBe(0)
+    expect((await at.spawn(process.execPath, [CLI_PATH, 'run', 'other', '--', 'true'], elsewhere).exited).code).toBe(0)
     expect(existsSync(at.file('state ü%/holdfast/leases.db'))).toBe(true)
-    const { stdout } = await at.spawn(process.execPath, [MAIN, 'ls', '--all'], elsewhere).ended
+    const { stdout } = await at.spawn(process.execPath, [CLI_PATH, 'ls', '--all'], elsewhere).exited
     expect(stdout).toMatch(/\nother /)
     expect(stdout).not.toMatch(/\nk /)
   })
@@ -238,7 +238,7 @@ describe('the store', () => {
   it('HOLDFAST_DEBUG adds where a failure came from', async () => {
     const at = createWorkspace()
     const env = { ...at.env, HOLDFAST_DEBUG: '1' }
-    const { stderr } = await at.spawn(process.execPath, [MAIN, 'show', 'k'], env).ended
+    const { stderr } = await at.spawn(process.execPath, [CLI_PATH, 'show', 'k'], env).exited
     expect(stderr).toMatch(/\n +at /)
   })
 })

@@ -1,7 +1,7 @@
 // `check`, the problems in `ls`, the runs in `show`, and an operator's actions, on a SQLite file.
 import { expect, it } from 'vitest'
 import { rerunCommand } from '../../../src/tasks/schedule/rerun-command.js'
-import { pasted } from '../../core/pasted.js'
+import { parseWithShell } from '../../core/shell-arguments.js'
 import { createWorkspace, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
@@ -17,7 +17,7 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
     stderr: expect.stringContaining('in use by a'),
   })
   worker.kill('SIGTERM')
-  await worker.ended
+  await worker.exited
 
   const check = await runCliInProcess(at, 'check', '--json')
   const command = expect.stringMatching(/^holdfast run-now job --scheduled-for \S+Z$/)
@@ -46,7 +46,7 @@ it('run-now --retry repeats the failed run with its time, and says if there is n
     waitUntil(`${text}`, async () => text.test((await runCliInProcess(at, 'show', 'job')).stdout))
   const stop = (worker: ReturnType<typeof schedule>) => {
     worker.kill('SIGTERM')
-    return worker.ended
+    return worker.exited
   }
   const first = schedule('true')
   await shows(/^schedule /m)
@@ -81,13 +81,13 @@ it('run-now --scheduled-for runs a past time, says if another request is pending
   const first = schedule()
   await waitUntil('a record', async () => /^schedule /m.test((await runCliInProcess(at, 'show', "a's job")).stdout))
   first.kill('SIGTERM')
-  await first.ended
+  await first.exited
   const request = (...args: string[]) => runCliInProcess(at, 'run-now', "a's job", '--scheduled-for', ...args)
   const rejected = (text: string) => ({ code: 64, stderr: expect.stringContaining(text) })
   expect(await request('2999-01-01T00:00Z')).toMatchObject(rejected('--scheduled-for must not be in the future'))
   expect(await request('2024-02-29T00:00')).toMatchObject(rejected('with a zone'))
   expect(await request('2024-02-29T00:00Z', '--retry')).toMatchObject(rejected('cannot be used with'))
-  expect((await runCliInProcess(at, ...pasted(rerunCommand('--retry', 1)))).stderr).toContain(
+  expect((await runCliInProcess(at, ...parseWithShell(rerunCommand('--retry', 1)))).stderr).toContain(
     'has no schedule "--retry"',
   )
 
@@ -106,7 +106,7 @@ it('show prints the terms of an election, and forget deletes them', async () => 
   const leader = at.start('elect', 'mailer', '--holder', 'a', '--', 'sh', '-c', 'echo x > started; exec sleep 600')
   await waitUntil('a term', async () => /^LEADER .*\na /m.test((await runCliInProcess(at, 'show', 'mailer')).stdout))
   leader.kill('SIGTERM')
-  await leader.ended
+  await leader.exited
   expect(await runCliInProcess(at, 'forget', 'mailer')).toMatchObject({
     code: 0,
     stdout: 'mailer was forgotten\n',

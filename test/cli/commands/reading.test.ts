@@ -9,7 +9,7 @@ import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer, redisCli as redis } from '../../servers/redis.js'
 import { createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
-import { readAll } from './read-all.js'
+import { expectReadsChangeNothing } from './read-only-commands.js'
 
 const stops: (() => unknown)[] = []
 afterEach(async () => {
@@ -25,13 +25,13 @@ function on(url: string): Workspace {
 describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing', () => {
   it('on SQLite, where the file is missing', async () => {
     const at = createWorkspace()
-    await readAll(at, async () => readdirSync(at.folder))
+    await expectReadsChangeNothing(at, async () => readdirSync(at.folder))
   })
 
   it('on SQLite, where the file is empty', async () => {
     const at = createWorkspace()
     writeFileSync(at.file('leases.db'), '')
-    await readAll(at, async () => [readdirSync(at.folder), statSync(at.file('leases.db')).size])
+    await expectReadsChangeNothing(at, async () => [readdirSync(at.folder), statSync(at.file('leases.db')).size])
   })
 
   it('in the home directory, where the default store would be', async () => {
@@ -44,7 +44,7 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
   it('on Postgres', async () => {
     const server = await PostgresServer.start({ settings: ['fsync = on'] })
     stops.push(() => server.stop())
-    await readAll(on(server.url), async () => {
+    await expectReadsChangeNothing(on(server.url), async () => {
       const made = await server.sql(`select relname as name from pg_class where relnamespace = 'public'::regnamespace
         union all select proname from pg_proc where pronamespace = 'public'::regnamespace order by 1`)
       return [made, made.length === 0 ? [] : await server.sql('select key, token from holdfast_lease')]
@@ -56,7 +56,7 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
     stops.push(() => server.stop())
     const pool = server.pool({ database: 'test' })
     stops.push(() => pool.end())
-    await readAll(on(`mysql://root@127.0.0.1:${server.port}/test`), async () => {
+    await expectReadsChangeNothing(on(`mysql://root@127.0.0.1:${server.port}/test`), async () => {
       const [made] = await pool.query(`select table_schema, table_name from information_schema.tables
         union all select routine_schema, routine_name from information_schema.routines order by 1, 2`)
       const [tables] = await pool.query("show tables like 'holdfast%'")
@@ -68,7 +68,7 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
   it('on NATS', async () => {
     const server = await NatsServer.start()
     stops.push(() => server.stop())
-    await readAll(on(`nats://127.0.0.1:${server.port}`), async () => {
+    await expectReadsChangeNothing(on(`nats://127.0.0.1:${server.port}`), async () => {
       const answer = await fetch(`http://127.0.0.1:${server.httpPort}/jsz`)
       const { streams, messages } = (await answer.json()) as { streams: number; messages: number }
       return { streams, messages }
@@ -78,7 +78,7 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
   it('on Redis', async () => {
     const server = await RedisServer.start()
     stops.push(() => server.stop())
-    await readAll(on(`redis://127.0.0.1:${server.port}`), async () =>
+    await expectReadsChangeNothing(on(`redis://127.0.0.1:${server.port}`), async () =>
       (await redis(server.port, 'keys', '*')).split('\n').sort(),
     )
   })
@@ -86,7 +86,7 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
   it('on etcd', async () => {
     const server = await EtcdServer.start()
     stops.push(() => server.stop())
-    await readAll(on(`etcd://127.0.0.1:${server.port}`), () =>
+    await expectReadsChangeNothing(on(`etcd://127.0.0.1:${server.port}`), () =>
       etcdctl(server.url, 'get', '--prefix', '', '--keys-only'),
     )
   })

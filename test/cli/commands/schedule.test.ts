@@ -3,7 +3,15 @@ import { writeFileSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
-import { createWorkspace, lives, onTerminal, type Running, SHORT_TTL, type Workspace, waitUntil } from '../harness.js'
+import {
+  createWorkspace,
+  isProcessAlive,
+  type RunningProcess,
+  SHORT_TTL,
+  startOnTerminal,
+  type Workspace,
+  waitUntil,
+} from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 import { freezeHolder } from '../store-lock.js'
 
@@ -83,7 +91,7 @@ it('--retry-failed plans an attempt that show prints, and a later process makes 
   const first = start()
   await waitUntil('a failure', () => first.stderr().includes('exited with 3'))
   first.kill('SIGTERM')
-  await first.ended
+  await first.exited
   expect(first.stderr()).toMatch(/^[^\n]*exited with 3; trying again in [\d.]+ ?s\n/)
   const { stdout } = await runCliInProcess(at, 'show', 'k')
   expect(stdout).toMatch(/^next attempt \d{4}-\S+Z$/m)
@@ -114,13 +122,13 @@ it.each([
 ])("CRON ignores the machine's time zone: 3:00 with %j is %s UTC", async (option, time) => {
   const at = createWorkspace()
   at.env.TZ = 'America/New_York'
-  const job = onTerminal(at, `schedule k "0 3 * * *" ${option} -- true`)
+  const job = startOnTerminal(at, `schedule k "0 3 * * *" ${option} -- true`)
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
   expect(job.stdout()).toContain(`T${time}:00.000Z`)
 })
 
 it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
-  const job = onTerminal(createWorkspace(), 'schedule k "CRON_TZ=Asia/Kolkata 15/50 3 * * *" -- true')
+  const job = startOnTerminal(createWorkspace(), 'schedule k "CRON_TZ=Asia/Kolkata 15/50 3 * * *" -- true')
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
   expect(job.stdout()).toContain('T21:45:00.000Z')
 })
@@ -135,13 +143,13 @@ it.each([
 })
 
 it('--every counts from 1970: the next time of 1d is midnight UTC', async () => {
-  const job = onTerminal(createWorkspace(), 'schedule k --every 1d -- true')
+  const job = startOnTerminal(createWorkspace(), 'schedule k --every 1d -- true')
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
   expect(job.stdout()).toMatch(/the next run is at \S+T00:00:00\.000Z/)
 })
 
 describe('an interrupted run', () => {
-  type Interrupt = (job: Running, run: Run, at: Workspace) => unknown
+  type Interrupt = (job: RunningProcess, run: Run, at: Workspace) => unknown
 
   async function interrupted(at: Workspace, interrupt: Interrupt, ...options: string[]) {
     const start = () => at.start('schedule', 'k', '--every', '200ms', ...SHORT_TTL, ...options, ...UNTIL_GO)
@@ -150,7 +158,7 @@ describe('an interrupted run', () => {
     await interrupt(job, first, at)
     start()
     const second = await nthRun(at, 1)
-    expect(lives(first.pid)).toBe(false)
+    expect(isProcessAlive(first.pid)).toBe(false)
     expect(second.token).toBeGreaterThan(first.token)
     return { first, second }
   }

@@ -33,11 +33,11 @@ async function createDatabase() {
   const name = uniqueName('database')
   await bench.server.sql(`create database ${name}`)
   const url = bench.server.url.replace(/postgres$/, name)
-  return { url, pool: bench.pool({}, url) }
+  return { url, pool: bench.createPool({}, url) }
 }
 
 function dumpHoldfastSchema(url: string): string {
-  const dump = execFileSync(bench.server.pathOf('pg_dump'), ['--schema-only', '--schema=holdfast', url])
+  const dump = execFileSync(bench.server.programPath('pg_dump'), ['--schema-only', '--schema=holdfast', url])
   // These lines contain a random key.
   return String(dump).replaceAll(/^\\(un)?restrict .*/gm, '')
 }
@@ -90,7 +90,7 @@ describe.each(FEATURES)('schema postgres for $feature', ({ flags }) => {
     const migration = await printSql('--schema', schema, '--migration', ...flags)
 
     // Postgres rejects a prepared query that has several statements.
-    await bench.pool().query({ name: 'migration', text: migration })
+    await bench.createPool().query({ name: 'migration', text: migration })
 
     expect(await tablesIn(schema)).not.toEqual([])
     expect(migration).not.toContain('--migration')

@@ -9,13 +9,13 @@ import { connectAs } from '../../../src/cli/connect.js'
 import { EXIT } from '../../../src/cli/exit.js'
 import { StoreError, systemClock } from '../../../src/index.js'
 import { type FaultyStoreOptions, faultyStore } from '../../../src/testing/index.js'
-import { MINUTE, SECOND } from '../../tasks/health/world.js'
-import { AT_10, Tenants } from '../../tasks/schedule/each/tenants.js'
+import { MINUTE, SECOND } from '../../tasks/health/observed-cluster.js'
+import { HOURLY_AT_10, TenantCluster } from '../../tasks/schedule/each/tenant-cluster.js'
 
 // The command gets the simulated store instead of opening a URL.
 vi.mock('../../../src/cli/connect.js', async (original) => ({ ...(await original<object>()), connectAs: vi.fn() }))
 
-async function holdfast(world: Tenants, line: string, options: FaultyStoreOptions = {}): Promise<string> {
+async function holdfast(world: TenantCluster, line: string, options: FaultyStoreOptions = {}): Promise<string> {
   const store = { ...faultyStore(world.store, { clock: world.clock, ...options }), close: async () => {} }
   vi.mocked(connectAs).mockResolvedValue({ store, shown: 'memory' } as never)
   const program = new Command()
@@ -25,7 +25,7 @@ async function holdfast(world: Tenants, line: string, options: FaultyStoreOption
   const now = vi.spyOn(Date, 'now').mockImplementation(() => world.clock.wallMs())
   const write = vi.spyOn(process.stdout, 'write').mockReturnValue(true)
   try {
-    await world.finish(program.parseAsync(line.split(' '), { from: 'user' }))
+    await world.advanceUntilSettled(program.parseAsync(line.split(' '), { from: 'user' }))
     return write.mock.calls.map(([text]) => text).join('')
   } finally {
     Object.assign(systemClock, realClock)
@@ -35,15 +35,15 @@ async function holdfast(world: Tenants, line: string, options: FaultyStoreOption
 }
 
 it("show finds a healthy set by its entries, and lists their problems and the list's", async () => {
-  const world = new Tenants()
-  world.add(AT_10, 1, 2)
-  world.fails = ({ id }) => id === 2
-  world.worker()
+  const world = new TenantCluster()
+  world.upsertEntries(HOURLY_AT_10, 1, 2)
+  world.shouldFail = ({ id }) => id === 2
+  world.startWorker()
   await world.advance(MINUTE)
   expect(await holdfast(world, 'show sync')).toBe('key          sync\nentries      2\n')
   await expect(holdfast(world, 'show syn')).rejects.toThrow('no record of the key')
 
-  world.add('at noon', 3)
+  world.upsertEntries('at noon', 3)
   await world.advanceTo(11 * MINUTE)
   expect(await holdfast(world, 'show sync')).toMatch(
     /\nList broken +sync +1 entry does not run: "3".*\nRun failed +sync:2 .*\n +holdfast run-now sync:2 .*\n\nList broken: /,
@@ -56,9 +56,9 @@ it("show finds a healthy set by its entries, and lists their problems and the li
 })
 
 it('a set without any valid row is a problem in check, ls and show, and its record is no lock', async () => {
-  const world = new Tenants()
-  world.add('at noon', 1)
-  world.worker()
+  const world = new TenantCluster()
+  world.upsertEntries('at noon', 1)
+  world.startWorker()
   await world.advance(SECOND)
   for (const line of ['check', 'check --prefix sync:', 'ls', 'ls --all', 'show sync']) {
     const printed = await holdfast(world, line)
@@ -68,9 +68,9 @@ it('a set without any valid row is a problem in check, ls and show, and its reco
 })
 
 it('show prints both a schedule and the problem of a set with its name, even if the login may not list', async () => {
-  const world = new Tenants()
-  world.add('at noon', 1)
-  world.worker().leases.schedule('sync', AT_10, () => {})
+  const world = new TenantCluster()
+  world.upsertEntries('at noon', 1)
+  world.startWorker().leases.schedule('sync', HOURLY_AT_10, () => {})
   await world.advance(SECOND)
   const fail = new StoreError('NOPERM', { outcome: 'none', permanent: true })
   const faults: FaultyStoreOptions['faults'] = ({ operation }) => (operation === 'list' ? { fail } : undefined)
@@ -78,14 +78,14 @@ it('show prints both a schedule and the problem of a set with its name, even if 
 })
 
 it('show and ls say that a scheduled or a manual run waits for a permit, until no permit is in use', async () => {
-  const world = new Tenants()
-  world.add('9 * * * *', 'long')
-  world.add(AT_10, 'due')
-  world.add('@daily', 'asked')
+  const world = new TenantCluster()
+  world.upsertEntries('9 * * * *', 'long')
+  world.upsertEntries(HOURLY_AT_10, 'due')
+  world.upsertEntries('@daily', 'asked')
   world.runMs = 30 * MINUTE
-  const worker = world.worker({ limit: 1 })
+  const worker = world.startWorker({ limit: 1 })
   await world.advanceTo(10 * MINUTE)
-  await world.act('runNow', 'sync:asked')
+  await world.operate('runNow', 'sync:asked')
   await world.advanceTo(13 * MINUTE)
   const [due, asked] = [
     /00:10:00Z \(waiting for a concurrency slot\)$/m,
@@ -105,9 +105,9 @@ it('show and ls say that a scheduled or a manual run waits for a permit, until n
 it.each(['pause', 'resume', 'run-now', 'forget'])(
   '%s with the name of a schedule set says how to name one of its schedules',
   async (action) => {
-    const world = new Tenants()
-    world.add(AT_10, 1)
-    world.worker()
+    const world = new TenantCluster()
+    world.upsertEntries(HOURLY_AT_10, 1)
+    world.startWorker()
     await world.advance(MINUTE)
 
     await expect(holdfast(world, `${action} sync`)).rejects.toMatchObject({

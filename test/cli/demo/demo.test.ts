@@ -2,7 +2,7 @@
 import { readdirSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
-import { createWorkspace, lives, MAIN, onTerminal, waitUntil } from '../harness.js'
+import { CLI_PATH, createWorkspace, isProcessAlive, startOnTerminal, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const OUTPUT = `\
@@ -87,7 +87,7 @@ describe('demo', () => {
   it('has colours on a terminal, unless NO_COLOR or --no-color', async () => {
     const at = createWorkspace()
     const shown = async (args: string, env: NodeJS.ProcessEnv = {}) => {
-      const { stdout } = await onTerminal(at, `demo ${args}`, { ...at.env, TERM: 'xterm', ...env }).ended
+      const { stdout } = await startOnTerminal(at, `demo ${args}`, { ...at.env, TERM: 'xterm', ...env }).exited
       return stdout.replaceAll('\r\n', '\n')
     }
     const coloured = await shown('')
@@ -105,15 +105,15 @@ describe('demo', () => {
   ] as const)('leaves no process behind when %s is sent to %s, not even the frozen one', async (signal, whom) => {
     const at = createWorkspace()
     const env = { ...at.env, TMPDIR: at.folder }
-    const demo = at.spawn(process.execPath, [MAIN, 'demo', '--store', 'sqlite:own.db'], env)
+    const demo = at.spawn(process.execPath, [CLI_PATH, 'demo', '--store', 'sqlite:own.db'], env)
     await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))
     const others = at.processes().filter(({ pid }) => pid !== demo.pid)
     expect(others).toHaveLength(3)
     expect(others.filter(({ state }) => state === 'T')).toHaveLength(1)
     if (whom === 'all') for (const { pid } of others) process.kill(pid, signal)
     demo.kill(signal)
-    await demo.ended
-    await waitUntil('all have ended', () => others.every(({ pid }) => !lives(pid)))
+    await demo.exited
+    await waitUntil('all have ended', () => others.every(({ pid }) => !isProcessAlive(pid)))
     await waitUntil(
       'its folder is gone',
       () => !readdirSync(at.folder).some((name) => name.startsWith('holdfast-demo-')),

@@ -2,7 +2,7 @@
 import { expect } from 'vitest'
 
 /** `finding` is the level and the reading, as in "warning: 3000.2 ms ahead of this machine, give or take 1.4 ms". */
-export function expectWarningOfClock(finding: string | undefined, aheadMs: number): void {
+export function expectClockWarning(finding: string | undefined, aheadMs: number): void {
   const [, offsetMs, errorMs] = /^warning: (\S+) ms ahead of this machine \(±(\S+) ms\)$/.exec(finding ?? '') ?? []
   expect(Math.abs(Number(offsetMs) - aheadMs), finding).toBeLessThan(Number(errorMs) + 200)
 }

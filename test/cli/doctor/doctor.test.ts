@@ -136,7 +136,7 @@ describe('doctor on one server', () => {
       level: 'problem',
       advice: expect.stringMatching(/replicas=1, and fewer are connected/),
     })
-    const replica = await RedisServer.replicaOf(server)
+    const replica = await RedisServer.startReplicaOf(server)
     try {
       expect((await doctor()).get('replicas')).toMatchObject({
         level: 'warning',
@@ -153,7 +153,7 @@ describe('doctor on one server', () => {
         read: '1 connected, min-replicas-to-write 1 within 10 s',
         advice: expect.stringMatching(/after a failover.* your application's writes fail/),
       })
-      const second = await RedisServer.replicaOf(server)
+      const second = await RedisServer.startReplicaOf(server)
       onTestFinished(() => second.stop())
       expect((await doctor()).get('replicas')).toMatchObject({ level: 'note' })
       expect((await doctor('?replicas=1')).get('replicas')).toMatchObject({ level: 'ok' })

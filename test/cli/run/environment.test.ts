@@ -2,7 +2,7 @@
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { programPath, requires } from '../../servers/programs.js'
-import { createWorkspace, hold, MAIN, type Workspace, waitUntil } from '../harness.js'
+import { CLI_PATH, createWorkspace, startHolder, type Workspace, waitUntil } from '../harness.js'
 
 const NODE = process.execPath
 
@@ -11,7 +11,7 @@ const asUnknownUser = (at: Workspace, env: NodeJS.ProcessEnv, ...args: string[])
   requires('root')
   chmodSync(at.folder, 0o755)
   const user = ['--reuid=12345', '--regid=12345', '--clear-groups']
-  return at.spawn(programPath('setpriv'), [...user, NODE, MAIN, ...args], env).ended
+  return at.spawn(programPath('setpriv'), [...user, NODE, CLI_PATH, ...args], env).exited
 }
 
 /** Runs holdfast as a user who may read the test's folder and its files, and may not write them. */
@@ -19,7 +19,7 @@ async function asReader(at: Workspace, env: NodeJS.ProcessEnv, ...args: string[]
   for (const name of readdirSync(at.folder)) chmodSync(at.file(name), 0o444)
   if (process.getuid?.() === 0) return asUnknownUser(at, env, ...args)
   chmodSync(at.folder, 0o555)
-  return at.spawn(NODE, [MAIN, ...args], env).ended.finally(() => chmodSync(at.folder, 0o755))
+  return at.spawn(NODE, [CLI_PATH, ...args], env).exited.finally(() => chmodSync(at.folder, 0o755))
 }
 
 it('without a home directory it asks for a store', async () => {
@@ -39,7 +39,7 @@ it('without the right to write in the home directory it asks for a store', async
 
 it('a read-only file that another process has open can be listed, not written, and doctor says so', async () => {
   const at = createWorkspace()
-  await hold(at, 'k')
+  await startHolder(at, 'k')
   const holdfast = (...args: string[]) => asReader(at, at.env, ...args)
   expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk /)
   expect(await holdfast('run', 'other', '--', 'true')).toMatchObject({
@@ -63,15 +63,15 @@ it('a read-only file that no process has open cannot be listed, and the message 
 it('a working directory that has been deleted does not matter', async () => {
   const at = createWorkspace()
   mkdirSync(at.file('gone'))
-  const script = `cd gone && rmdir ../gone && "${NODE}" "${MAIN}" run k -- echo done`
+  const script = `cd gone && rmdir ../gone && "${NODE}" "${CLI_PATH}" run k -- echo done`
   const run = at.spawn('sh', ['-c', script])
-  expect(await run.ended).toMatchObject({ code: 0, stdout: 'done\n' })
+  expect(await run.exited).toMatchObject({ code: 0, stdout: 'done\n' })
   expect(existsSync(at.file('leases.db'))).toBe(true)
 })
 
 it('output that cannot be written is an error in one line', async () => {
   requires('/dev/full')
-  const run = await createWorkspace().spawn('sh', ['-c', `"${NODE}" "${MAIN}" ls > /dev/full`]).ended
+  const run = await createWorkspace().spawn('sh', ['-c', `"${NODE}" "${CLI_PATH}" ls > /dev/full`]).exited
   expect(run).toMatchObject({
     code: 70,
     stderr: expect.stringMatching(/holdfast: the output cannot be written: ENOSPC.*\n/),
@@ -95,7 +95,7 @@ it("a daemon does not inherit a script's copy of its output pipe, so the pipelin
   requires('linux')
   const at = createWorkspace()
   const daemon = 'setsid sleep 600 </dev/null >/dev/null 2>&1 &'
-  const script = `{ exec 5>&1; "${NODE}" "${MAIN}" run k -- sh -c '${daemon}' && echo ran; } | cat; echo ended`
+  const script = `{ exec 5>&1; "${NODE}" "${CLI_PATH}" run k -- sh -c '${daemon}' && echo ran; } | cat; echo ended`
   const pipeline = at.spawn('sh', ['-c', script])
   await waitUntil('the pipeline has ended', () => pipeline.stdout() === 'ran\nended\n')
 })

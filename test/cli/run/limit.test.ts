@@ -1,6 +1,6 @@
 // `run --limit`, and the commands that show and revoke a key with several holders.
 import { expect, it } from 'vitest'
-import { createWorkspace, hold, waitUntil } from '../harness.js'
+import { createWorkspace, startHolder, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 it.concurrent('--limit 2 admits two commands, and a third only after the lease of a killed one has expired', async ({
@@ -8,12 +8,12 @@ it.concurrent('--limit 2 admits two commands, and a third only after the lease o
   onTestFinished,
 }) => {
   const at = createWorkspace(onTestFinished)
-  await hold(at, 'k', '--limit', '2')
-  const second = await hold(at, 'k', '--limit', '2')
+  await startHolder(at, 'k', '--limit', '2')
+  const second = await startHolder(at, 'k', '--limit', '2')
   expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '0s', '--', 'true')).code).toBe(75)
   second.kill('SIGTERM')
-  await second.ended
-  const killed = await hold(at, 'k', '--limit', '2', '--ttl', '8s')
+  await second.exited
+  const killed = await startHolder(at, 'k', '--limit', '2', '--ttl', '8s')
   killed.kill('SIGKILL')
   expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '1m', '--', 'true')).code).toBe(0)
   expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
@@ -21,17 +21,17 @@ it.concurrent('--limit 2 admits two commands, and a third only after the lease o
 
 it.concurrent('revoke --wait waits for all holders, which exit with 79', async ({ expect, onTestFinished }) => {
   const at = createWorkspace(onTestFinished)
-  const first = await hold(at, 'k', '--limit', '2', '--ttl', '24s', '--holder', 'a')
-  const second = await hold(at, 'k', '--limit', '2', '--ttl', '30s', '--holder', 'b')
+  const first = await startHolder(at, 'k', '--limit', '2', '--ttl', '24s', '--holder', 'a')
+  const second = await startHolder(at, 'k', '--limit', '2', '--ttl', '30s', '--holder', 'b')
   expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by a, b any more')
   expect(at.processes().filter(({ command }) => command.startsWith('sh'))).toEqual([])
-  expect([(await first.ended).code, (await second.ended).code]).toEqual([79, 79])
+  expect([(await first.exited).code, (await second.exited).code]).toEqual([79, 79])
 })
 
 it('ls, show and watch name every holder, and JSON has none of their claims', async () => {
   const at = createWorkspace()
-  await hold(at, 'k', '--limit', 'Infinity', '--holder', 'a')
-  const second = await hold(at, 'k', '--limit', '5', '--holder', 'b')
+  await startHolder(at, 'k', '--limit', 'Infinity', '--holder', 'a')
+  const second = await startHolder(at, 'k', '--limit', '5', '--holder', 'b')
   expect((await runCliInProcess(at, 'ls')).stdout).toMatch(/\nk +a +\d+ .*\nk +b +\d+ .*\n$/)
   expect((await runCliInProcess(at, 'show', 'k')).stdout).toMatch(
     /holder +a \(token \d+, limit 1000, .*\nholder +b .*limit 5,/,

@@ -2,7 +2,7 @@
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
-import { createWorkspace, MAIN, waitUntil } from '../harness.js'
+import { CLI_PATH, createWorkspace, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 describe('run', () => {
@@ -12,7 +12,7 @@ describe('run', () => {
     const run = start('run', 'nightly report', '--holder', 'me', '--', 'sh', '-c', script, 'x', '--ttl', 'a  b')
     run.write('from stdin\n')
     run.endInput()
-    const { code, stdout, stderr } = await run.ended
+    const { code, stdout, stderr } = await run.exited
     expect(stdout).toMatch(/^from stdin\nnightly report\|[1-9]\d*\|me\|--ttl\|a {2}b\n$/)
     expect(stderr).toBe('err\n')
     expect(code).toBe(0)
@@ -36,9 +36,9 @@ describe('run', () => {
   it('gives the command the files that are open beyond stderr, under their numbers', async () => {
     requires('linux')
     const { spawn, script, read, env } = createWorkspace()
-    const command = `"${process.execPath}" "${MAIN}" run k -- sh -c 'cat <&3; cat <&5; cat <&9; echo out >&8'`
+    const command = `"${process.execPath}" "${CLI_PATH}" run k -- sh -c 'cat <&3; cat <&5; cat <&9; echo out >&8'`
     const caller = script('caller', `echo a >a; echo b >b; echo c | ${command} 3<a 5<b 8>d 9<&0 </dev/null`)
-    const { stdout, stderr } = await spawn('sh', caller.slice(1), env).ended
+    const { stdout, stderr } = await spawn('sh', caller.slice(1), env).exited
     expect([stdout, stderr, read('d')]).toEqual(['a\nb\nc\n', '', 'out\n'])
   })
 
@@ -69,7 +69,8 @@ describe('run', () => {
     }
     const show =
       'JSON.stringify([process.env["a.b-c"], process.env.HOLDFAST_KEY, Object.keys(process.env).filter((name) => name.startsWith("NODE"))])'
-    const { stdout } = await spawn(process.execPath, [MAIN, 'run', 'k', '--', process.execPath, '-p', show], odd).ended
+    const { stdout } = await spawn(process.execPath, [CLI_PATH, 'run', 'k', '--', process.execPath, '-p', show], odd)
+      .exited
     expect(JSON.parse(stdout)).toEqual(['x y', 'k', []])
   })
 
@@ -92,8 +93,8 @@ describe('run', () => {
     expect(existsSync(file('second'))).toBe(false)
     const third = start('run', 'k', '--wait', 'forever', '--', 'true')
     writeFileSync(file('go'), '')
-    expect((await first.ended).code).toBe(0)
-    expect((await third.ended).code).toBe(0)
+    expect((await first.exited).code).toBe(0)
+    expect((await third.exited).code).toBe(0)
   })
 
   it('keeps the lease until the processes that the command leaves behind have ended', async () => {
@@ -110,8 +111,8 @@ describe('run', () => {
     expect((await holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
     const next = start('run', 'k', '--wait', '1m', '--', 'sh', '-c', 'echo next >> order')
     writeFileSync(file('go'), '')
-    expect((await run.ended).code).toBe(3)
-    expect((await next.ended).code).toBe(0)
+    expect((await run.exited).code).toBe(3)
+    expect((await next.exited).code).toBe(0)
     expect(lines('order')).toEqual(['left', 'next'])
   })
 

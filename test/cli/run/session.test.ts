@@ -3,9 +3,9 @@ import { describe, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
 import {
   createWorkspace,
-  letGo,
-  lives,
+  isProcessAlive,
   type OnTestFinished,
+  releaseHolders,
   SHORT_TTL,
   type Workspace,
   waitForNoProcess,
@@ -15,7 +15,7 @@ import { freezeHolder } from '../store-lock.js'
 
 const UNTIL_GO = 'while [ ! -e go ]; do sleep 0.05; done'
 
-/** Starts holdfast with a script that has one step under `timeout`. The step records signals, and exits only at `letGo`. */
+/** Starts holdfast with a script that has one step under `timeout`. The step records signals, and exits only at `releaseHolders`. */
 function start(onTestFinished: OnTestFinished, words: string, script = 'timeout 600 sh step; echo finished') {
   const at = createWorkspace(onTestFinished)
   const traps = ['INT', 'TERM', 'QUIT', 'HUP'].map((name) => `trap 'echo SIG${name} >> got' ${name}`)
@@ -44,9 +44,9 @@ describe.concurrent('a step under timeout', () => {
     job.kill(signal)
     await waitUntil('the step has the signal', () => at.lines('got').includes(signal))
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
-    letGo(at)
-    await job.ended
-    expect(lives(step)).toBe(false)
+    releaseHolders(at)
+    await job.exited
+    expect(isProcessAlive(step)).toBe(false)
   })
 
   it.for([
@@ -69,14 +69,14 @@ describe.concurrent('a step under timeout', () => {
         'the loss is reported',
         () => /was terminated|was interrupted/.test(job.stderr()) || at.lines('pids').length > 1,
       )
-      expect(lives(step)).toBe(false)
+      expect(isProcessAlive(step)).toBe(false)
     },
   )
 
   it('is killed before run exits after --timeout', async ({ expect, onTestFinished }) => {
     const { at, job } = start(onTestFinished, 'run k --timeout 1s --grace 100ms')
-    expect((await job.ended).code).toBe(124)
-    expect(at.lines('pids').map(Number).filter(lives)).toEqual([])
+    expect((await job.exited).code).toBe(124)
+    expect(at.lines('pids').map(Number).filter(isProcessAlive)).toEqual([])
   })
 
   it('gets SIGTERM if holdfast is killed', async ({ onTestFinished }) => {
@@ -90,7 +90,7 @@ describe.concurrent('a step under timeout', () => {
     const { at, job } = start(onTestFinished, `run k ${SHORT_TTL.join(' ')}`)
     const step = await stepOf(at)
     await freezeHolder(at, job.pid)
-    await waitUntil('the step is killed', () => !lives(step))
+    await waitUntil('the step is killed', () => !isProcessAlive(step))
   })
 
   it('is killed before run exits if the watchdog is killed', async ({ expect, onTestFinished }) => {
@@ -99,7 +99,7 @@ describe.concurrent('a step under timeout', () => {
     const step = await stepOf(at)
     await waitUntil('COMMAND has exited', () => job.stderr().includes('background processes'))
     process.kill(watchdogOf(at), 'SIGKILL')
-    expect([(await job.ended).code, lives(step)]).toEqual([70, false])
+    expect([(await job.exited).code, isProcessAlive(step)]).toEqual([70, false])
   })
 
   it('is killed after a revoke if the watchdog is frozen', async ({ onTestFinished }) => {
@@ -108,19 +108,19 @@ describe.concurrent('a step under timeout', () => {
     await waitUntil('COMMAND has exited', () => job.stderr().includes('background processes'))
     process.kill(watchdogOf(at), 'SIGSTOP')
     await at.holdfast('revoke', 'k')
-    await waitUntil('the step is killed', () => !lives(step))
+    await waitUntil('the step is killed', () => !isProcessAlive(step))
   })
 
   it('is neither signalled nor awaited at SIGHUP', async ({ expect, onTestFinished }) => {
     const { at, job } = start(onTestFinished, 'run k')
     const step = await stepOf(at)
     job.kill('SIGHUP')
-    expect([(await job.ended).code, lives(step), at.lines('got')]).toEqual([129, true, []])
+    expect([(await job.exited).code, isProcessAlive(step), at.lines('got')]).toEqual([129, true, []])
   })
 
   it('is neither signalled nor awaited if COMMAND exits by itself', async ({ expect, onTestFinished }) => {
     const { at, job } = start(onTestFinished, 'run k', 'timeout 600 sh step & while [ ! -s pids ]; do sleep 0.05; done')
-    expect([(await job.ended).code, lives(await stepOf(at)), at.lines('got')]).toEqual([0, true, []])
+    expect([(await job.exited).code, isProcessAlive(await stepOf(at)), at.lines('got')]).toEqual([0, true, []])
   })
 })
 
@@ -140,8 +140,8 @@ describe.concurrent('a worker in its own process group', () => {
     job.kill('SIGTERM')
     await waitUntil('the worker has a signal', () => at.lines('got').length > 0)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
-    letGo(at)
-    await job.ended
+    releaseHolders(at)
+    await job.exited
     expect(new Set(at.lines('got'))).toEqual(new Set(['SIGHUP']))
   })
 
@@ -156,8 +156,8 @@ describe.concurrent('a worker in its own process group', () => {
     job.kill('SIGTERM')
     await waitUntil('the worker has a signal', () => at.lines('got').length > 0)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
-    letGo(at)
-    await job.ended
+    releaseHolders(at)
+    await job.exited
     expect(at.lines('got')).toEqual(['SIGTERM', 'cleaned'])
   })
 
@@ -173,7 +173,7 @@ describe.concurrent('a worker in its own process group', () => {
     job.kill('SIGKILL')
     await waitUntil('the worker has a signal', () => at.lines('got').length > 0)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
-    letGo(at)
+    releaseHolders(at)
     await waitForNoProcess(at)
     expect(at.lines('got')).toEqual(['SIGTERM'])
   })

@@ -3,14 +3,14 @@
 import { existsSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import {
+  CLI_PATH,
   createWorkspace,
-  hold,
-  letGo,
-  lives,
-  MAIN,
-  type Running,
+  isProcessAlive,
+  type RunningProcess,
+  releaseHolders,
   SHORT_TTL,
-  shellOnTerminal,
+  startHolder,
+  startShellOnTerminal,
   type Workspace,
   waitForNoProcess,
   waitForWaiter,
@@ -19,23 +19,23 @@ import {
 import { lockStore } from '../store-lock.js'
 
 /** A shell with job control on a terminal of its own. */
-function terminal(at: Workspace): Running {
-  return shellOnTerminal(at, 'bash --norc --noprofile -i', { ...at.env, PS1: 'prompt> ', TERM: 'dumb' })
+function terminal(at: Workspace): RunningProcess {
+  return startShellOnTerminal(at, 'bash --norc --noprofile -i', { ...at.env, PS1: 'prompt> ', TERM: 'dumb' })
 }
 
-const holdfast = `"${process.execPath}" "${MAIN}"`
+const holdfast = `"${process.execPath}" "${CLI_PATH}"`
 
 describe('signals', () => {
   it('SIGTSTP suspends a run that waits, and after SIGCONT it gets the key', async () => {
     const at = createWorkspace()
-    await hold(at, 'k')
+    await startHolder(at, 'k')
     const waiting = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'true')
     await waitForWaiter(at, 'k', 'second')
     waiting.kill('SIGTSTP')
     await waitUntil('it is stopped', () => at.processes().find(({ pid }) => pid === waiting.pid)?.state === 'T')
     waiting.kill('SIGCONT')
-    letGo(at)
-    expect((await waiting.ended).code).toBe(0)
+    releaseHolders(at)
+    expect((await waiting.exited).code).toBe(0)
   })
 
   it.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH'] as const)(
@@ -58,7 +58,7 @@ describe('signals', () => {
       const run = at.start('run', 'k', '--', ...outer)
       await waitUntil('both are ready', () => at.lines('ready').length === 2)
       run.kill(signal)
-      expect((await run.ended).code).toBe(5)
+      expect((await run.exited).code).toBe(5)
       expect(at.lines('got').sort()).toEqual(['inner', 'outer'])
     },
   )
@@ -76,7 +76,7 @@ describe('signals', () => {
       return ++sent === 30
     })
     unlock()
-    expect((await run.ended).code).toBe(0)
+    expect((await run.exited).code).toBe(0)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
   })
 
@@ -87,9 +87,9 @@ describe('signals', () => {
     const second = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'touch', 'ran')
     await waitForWaiter(at, 'k', 'second')
     second.kill('SIGINT')
-    expect((await second.ended).code).toBe(130)
-    letGo(at)
-    expect((await first.ended).code).toBe(0)
+    expect((await second.exited).code).toBe(130)
+    releaseHolders(at)
+    expect((await first.exited).code).toBe(0)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
     expect(existsSync(at.file('ran'))).toBe(false)
   })
@@ -107,7 +107,7 @@ describe('on a terminal', () => {
     await waitUntil('the shell says how it ended', () => shell.stdout().includes('code is 9'))
     expect(shell.stdout()).toContain('caught it')
     shell.write('exit\n')
-    await shell.ended
+    await shell.exited
     await waitForNoProcess(at)
   })
 
@@ -118,7 +118,7 @@ describe('on a terminal', () => {
     shell.write(`${holdfast} run k -- sh -c '${script}'\n`)
     await waitUntil('it runs', () => at.lines('beats').length > 0)
     // The command starts before holdfast knows its group. A forwarded signal shows that holdfast can stop the group.
-    for (const { pid, command } of at.processes()) if (command.includes(MAIN)) process.kill(pid, 'SIGWINCH')
+    for (const { pid, command } of at.processes()) if (command.includes(CLI_PATH)) process.kill(pid, 'SIGWINCH')
     await waitUntil('holdfast forwards signals', () => existsSync(at.file('got')))
     shell.write('\x1a')
     await waitUntil('the shell says that it is stopped', () => /Stopped/.test(shell.stdout()))
@@ -134,7 +134,7 @@ describe('on a terminal', () => {
     const beats = at.lines('beats').length
     shell.write('fg\n')
     await waitUntil('it goes on', () => at.lines('beats').length > beats)
-    letGo(at)
+    releaseHolders(at)
     shell.write('echo code is $?\n')
     await waitUntil('the shell says how it ended', () => shell.stdout().includes('code is 4'))
   })
@@ -148,7 +148,7 @@ describe('on a terminal', () => {
     shell.write('\x1a')
     await waitUntil('the shell says that it is stopped', () => /Stopped/.test(shell.stdout()))
     expect((await at.holdfast('run', 'k', '--wait', '1m', '--', 'true')).code).toBe(0)
-    expect(lives(Number(at.read('pid')))).toBe(false)
+    expect(isProcessAlive(Number(at.read('pid')))).toBe(false)
     shell.write('fg\necho code is $?\n')
     await waitUntil('the shell says how it ended', () => shell.stdout().includes('code is 79'))
   })

@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
-import { createWorkspace, hold, letGo, preload, type Workspace } from '../harness.js'
+import { createWorkspace, preload, releaseHolders, startHolder, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const inWatchdog = (at: Workspace, code: string) =>
@@ -47,10 +47,10 @@ describe('at the start', () => {
 describe('at the end', () => {
   it('a lease that was freed by force since its last renewal exits with 79, though the command succeeded', async () => {
     const at = createWorkspace()
-    const run = await hold(at, 'k', '--ttl', '1h')
+    const run = await startHolder(at, 'k', '--ttl', '1h')
     expect((await at.holdfast('revoke', 'k', '--force')).code).toBe(0)
-    letGo(at)
-    expect(await run.ended).toMatchObject({
+    releaseHolders(at)
+    expect(await run.exited).toMatchObject({
       code: 79,
       stderr: expect.stringContaining('the lease on "k" expired or was revoked before COMMAND exited'),
     })
@@ -58,13 +58,13 @@ describe('at the end', () => {
 
   it("a release that the store refuses is reported, and the exit code stays the command's", async () => {
     const at = createWorkspace()
-    const run = await hold(at, 'k')
+    const run = await startHolder(at, 'k')
     const db = new DatabaseSync(at.file('leases.db'))
     db.exec(`PRAGMA busy_timeout = 30000;
       CREATE TRIGGER refuse BEFORE UPDATE ON holdfast_lease BEGIN SELECT RAISE(ABORT, 'no writes today'); END`)
     db.close()
-    letGo(at)
-    expect(await run.ended).toMatchObject({
+    releaseHolders(at)
+    expect(await run.exited).toMatchObject({
       code: 0,
       stderr: expect.stringMatching(/could not release the lease \(.*\); it will expire/),
     })

@@ -58,7 +58,7 @@ it.each([
   )
   await started(at)
   job.kill('SIGTERM')
-  const { stderr } = await job.ended
+  const { stderr } = await job.exited
   expect(stderr.match(/was interrupted on .*: its process shut down/g) ?? []).toHaveLength(reports)
   expect(await lastRun(at)).toMatchObject({ outcome })
 })
@@ -74,7 +74,7 @@ it('with --finish-on-shutdown, a run does not get a request that comes as two si
   await started(at, 2)
   expect((await runCliInProcess(at, 'show', 'k')).stdout).toMatch(/^outcome +running$/m)
   writeFileSync(at.file('go'), '')
-  expect((await job.ended).code).toBe(0)
+  expect((await job.exited).code).toBe(0)
   expect([at.lines('log'), (await lastRun(at)).outcome]).toEqual([['start', 'usr2'], 'ok'])
 })
 
@@ -83,7 +83,7 @@ it('with --finish-on-shutdown, a later request ends the run', async () => {
   const job = at.start('schedule', 'k', '--every', '200ms', '--finish-on-shutdown', '--', 'sh', '-c', UNTIL_GO)
   await started(at)
   const requests = setInterval(() => job.kill('SIGTERM'), 300)
-  await job.ended.finally(() => clearInterval(requests))
+  await job.exited.finally(() => clearInterval(requests))
   expect((await lastRun(at)).outcome).toBe('interrupted')
 })
 
@@ -97,7 +97,7 @@ it('with --finish-on-shutdown, a run that fails by itself during the shutdown is
   job.kill('SIGUSR2')
   await started(at, 2)
   writeFileSync(at.file('go'), '')
-  const { code, stderr } = await job.ended
+  const { code, stderr } = await job.exited
   expect([code, (await lastRun(at)).outcome]).toEqual([0, 'failed'])
   expect(stderr).toMatch(/COMMAND exited with 3\nholdfast: to backfill this run: holdfast run-now .* --scheduled-for /)
   expect(stderr).not.toContain('was interrupted')

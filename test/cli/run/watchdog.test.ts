@@ -5,11 +5,11 @@ import { describe, expect, it } from 'vitest'
 import { Guard } from '../../../build/modules/cli/run/guard.js'
 import { addMs, type Instant, minInstant, msUntil, now } from '../../../src/cli/run/instants.js'
 import { isGroupGone, signalGroup } from '../../../src/cli/run/process-group.js'
-import { fastStart } from '../../runner/fast-start.js'
-import { threadStates } from '../../servers/ps.js'
-import { createWorkspace, lives, waitUntil } from '../harness.js'
+import { fastStartEnv } from '../../runner/fast-start.js'
+import { readThreadStates } from '../../servers/ps.js'
+import { createWorkspace, isProcessAlive, waitUntil } from '../harness.js'
 
-Object.assign(process.env, fastStart())
+Object.assign(process.env, fastStartEnv())
 
 // A watchdog that is late by more than the grace period sends SIGKILL instead of SIGTERM.
 const guard = () => Guard.start({ key: 'k', graceMs: 20_000, files: [], onExited: () => {} })
@@ -53,8 +53,8 @@ describe('the watchdog', () => {
     if (started.is !== 'started') throw new Error('it did not start')
     watch.renewed(addMs(now(), 60_000))
     await waitUntil('the first deadline has passed', () => msUntil(first, now()) < -500)
-    expect(lives(started.pgid)).toBe(true)
-    await at.spawn('touch', ['go']).ended
+    expect(isProcessAlive(started.pgid)).toBe(true)
+    await at.spawn('touch', ['go']).exited
     expect(await started.gone).toMatchObject({ code: 6, signal: null, endedBy: null })
   })
 
@@ -71,7 +71,7 @@ describe('the watchdog', () => {
     const blockUntilDead = (pid: number) => {
       // A process can be reaped only when its last thread has ended.
       const limit = addMs(now(), 10_000)
-      while (lives(pid) || threadStates(pid).length > 1) expect(msUntil(limit, now())).toBeGreaterThan(0)
+      while (isProcessAlive(pid) || readThreadStates(pid).length > 1) expect(msUntil(limit, now())).toBeGreaterThan(0)
     }
     await new Promise((resolve) => setImmediate(resolve)) // leaves the current poll
     // One poll finds the output and the SIGCHLD of `echo`. Node handles the signal last, and reaps both children.
@@ -101,7 +101,7 @@ describe('a process group', () => {
         execFileSync('ps', ['-o', 'comm=', '-p', `${shell.pid}`]).includes('sleep'),
       )
       process.kill(pgid, 'SIGKILL')
-      await waitUntil('the job has ended', () => !lives(pgid))
+      await waitUntil('the job has ended', () => !isProcessAlive(pgid))
       expect(signalGroup(pgid, 0)).toBe(true)
       expect(isGroupGone(pgid)).toBe(true)
     } finally {

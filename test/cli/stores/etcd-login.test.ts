@@ -6,7 +6,7 @@ import type { AddressInfo } from 'node:net'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { diagnoseEtcd } from '../../../src/cli/stores/etcd/doctor.js'
-import { EtcdServer, enableUsers } from '../../servers/etcd.js'
+import { EtcdServer, enableAuth } from '../../servers/etcd.js'
 import { createWorkspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
@@ -16,7 +16,7 @@ const UNKNOWN = 'unknown: permission denied'
 let server: EtcdServer
 beforeAll(async () => {
   server = await EtcdServer.start()
-  await enableUsers(server.url)
+  await enableAuth(server.url)
 })
 afterAll(() => server?.stop())
 

@@ -1,7 +1,7 @@
 // The command line on a real etcd: URLs, the everyday commands, and doctor.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { diagnoseEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
-import { EtcdServer, etcdctl, post } from '../../servers/etcd.js'
+import { EtcdServer, etcdctl, postToGateway } from '../../servers/etcd.js'
 import { createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
@@ -30,8 +30,9 @@ describe('etcd:', () => {
   })
 
   it('doctor reports an alarm, and how to clear it', async () => {
-    const memberID = BigInt(`0x${await server.id()}`).toString()
-    const alarm = (action: string) => post(server.url, '/v3/maintenance/alarm', { action, memberID, alarm: 'NOSPACE' })
+    const memberID = BigInt(`0x${await server.readMemberId()}`).toString()
+    const alarm = (action: string) =>
+      postToGateway(server.url, '/v3/maintenance/alarm', { action, memberID, alarm: 'NOSPACE' })
     await alarm('ACTIVATE')
     const { code, stdout } = await runCliInProcess(here(), 'doctor')
     await alarm('DEACTIVATE')

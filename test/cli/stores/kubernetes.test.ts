@@ -8,8 +8,8 @@ import { SOAK } from '../../runner/soak.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { freePort } from '../../servers/ports.js'
-import { type Mounted, mount } from '../../stores/kubernetes/harness.js'
-import { readAll } from '../commands/read-all.js'
+import { type MountedServiceAccount, mountServiceAccount } from '../../stores/kubernetes/harness.js'
+import { expectReadsChangeNothing } from '../commands/read-only-commands.js'
 import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
@@ -17,11 +17,11 @@ const CLIENTS = fileURLToPath(new URL('../../clients/node_modules', import.meta.
 
 let server: KubernetesServer
 let jobs: KubernetesNamespace
-let pod: Mounted
+let pod: MountedServiceAccount
 beforeAll(async () => {
   server = await KubernetesServer.start()
   jobs = await server.namespace('jobs')
-  pod = mount(server, jobs)
+  pod = mountServiceAccount(server, jobs)
 })
 afterAll(async () => {
   pod?.remove()
@@ -69,7 +69,7 @@ describe.each([
     const key = way.replaceAll(' ', '-')
     const held = at.start('run', key, '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
-    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 600 })
+    expect((await jobs.readLease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 600 })
     const shown = await runCliInProcess(at, 'show', key, '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key, state: 'held', token: Number(held.stdout()) })
     expect((await runCliInProcess(at, 'ls')).stdout).toContain(key)
@@ -79,9 +79,9 @@ describe.each([
     await waitUntil('watch shows the change', () => watching.stdout().includes('revoked'))
     expect((await runCliInProcess(at, 'revoke', key, '--force')).code).toBe(0)
     held.endInput()
-    expect((await held.ended).code).toBe(79)
+    expect((await held.exited).code).toBe(79)
     watching.kill('SIGINT')
-    expect((await watching.ended).code).toBe(0)
+    expect((await watching.exited).code).toBe(0)
   })
 
   // Each of the demo's four processes would load the large client for a kubeconfig.
@@ -117,13 +117,13 @@ describe.each([
 describe('kubernetes:', () => {
   it('ls, show, watch, doctor, and revoke of an unknown key, change nothing', async ({ onTestFinished }) => {
     const empty = await server.namespace('empty')
-    const mounted = mount(server, empty)
+    const mounted = mountServiceAccount(server, empty)
     onTestFinished(() => mounted.remove())
-    await readAll(inPod(mounted, 'empty'), () => empty.leases())
+    await expectReadsChangeNothing(inPod(mounted, 'empty'), () => empty.listLeases())
   })
 
   it('run and doctor do not print a rejected token, also with HOLDFAST_DEBUG', async ({ onTestFinished }) => {
-    const mounted = mount(server, jobs)
+    const mounted = mountServiceAccount(server, jobs)
     onTestFinished(() => mounted.remove())
     mounted.write('token', 'tulip4711')
     const at = inPod(mounted)
@@ -137,7 +137,7 @@ describe('kubernetes:', () => {
   })
 
   it('doctor names each missing permission and the Role, or reports it as unknown', async () => {
-    const some = await jobs.account(['get', 'update', 'list'])
+    const some = await jobs.createAccount(['get', 'update', 'list'])
     const { code, stdout } = await runCliInProcess(byKubeconfig(some.token), 'doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/right to create leases +no/)
@@ -149,7 +149,7 @@ describe('kubernetes:', () => {
   })
 
   it('the error for a missing permission names the Role that is needed', async () => {
-    const reader = await jobs.account(['get'])
+    const reader = await jobs.createAccount(['get'])
     const { code, stderr } = await byKubeconfig(reader.token).holdfast('run', 'a', '--wait', '0s', '--', 'true')
     expect(code).toBe(69)
     expect(stderr).toMatch(/the permission to create leases is missing/)

@@ -8,7 +8,7 @@ import { buildClientOptions, parseMongodbUrl } from '../../../src/cli/stores/mon
 import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { freePort } from '../../servers/ports.js'
-import { optionsOnPage } from '../../stores/page-options.js'
+import { readDocumentedOptions } from '../../stores/page-options.js'
 import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
@@ -75,8 +75,8 @@ describe('on a server', () => {
   const contentsOf = async (db: Db) => (await db.listCollections().toArray()).map(({ name }) => name)
 
   beforeAll(async () => {
-    server = await MongodbServer.standalone({ args: ['--auth'] })
-    await server.admin({ createUser: 'root', pwd: PASSWORD, roles: ['root'] })
+    server = await MongodbServer.startStandalone({ args: ['--auth'] })
+    await server.adminCommand({ createUser: 'root', pwd: PASSWORD, roles: ['root'] })
     admin = new MongoClient(urlOf(`root:${PASSWORD}@`, 'admin'))
     for (const role of ['read', 'readWrite']) {
       const roles = ['shop', 'empty', 'wrong'].map((db) => ({ role, db }))
@@ -107,7 +107,7 @@ describe('on a server', () => {
     })
     await waitUntil('it watches', () => watching.stdout().includes('held by'))
     held.write('\n')
-    expect(await held.ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await held.exited).toMatchObject({ code: 0, stderr: '' })
     await waitUntil('watch shows the release', () => / free \(/.test(watching.stdout()))
   })
 
@@ -151,6 +151,6 @@ describe('on a server', () => {
 })
 
 it('the client replaces unresponsive connections as the first example of the page does, unless the URL says otherwise', () => {
-  expect(buildClientOptions('mongodb://host/app')).toMatchObject(optionsOnPage('mongodb', 'connect'))
+  expect(buildClientOptions('mongodb://host/app')).toMatchObject(readDocumentedOptions('mongodb', 'connect'))
   expect(buildClientOptions('mongodb://host/app?connecttimeoutms=20000')).not.toHaveProperty('connectTimeoutMS')
 })

@@ -8,9 +8,9 @@ import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { mysqlStore } from '../../../src/stores/mysql/index.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
-import { folderOf } from '../../stores/older-clients.js'
-import { expectWarningOfClock } from '../doctor/clock-offset.js'
-import { createWorkspace, letGo, type Workspace, waitUntil } from '../harness.js'
+import { findOldClientFolder } from '../../stores/older-clients.js'
+import { expectClockWarning } from '../doctor/clock-offset.js'
+import { createWorkspace, releaseHolders, type Workspace, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 let server: MysqlServer
@@ -62,12 +62,12 @@ describe('on one server', () => {
   // A newer mysql2 in that package would lock out the commands that log in without TLS.
   it.runIf(isMysql)('without TLS, the mysql2 that @holdfast/cli ships logs in with no further parameter', async () => {
     const manifestOf = (folder: string) => JSON.parse(readFileSync(`${folder}/package.json`, 'utf8'))
-    expect(manifestOf('packages/cli').dependencies.mysql2).toBe(manifestOf(folderOf('mysql324')).version)
+    expect(manifestOf('packages/cli').dependencies.mysql2).toBe(manifestOf(findOldClientFolder('mysql324')).version)
     await sql("CREATE USER shipped IDENTIFIED WITH caching_sha2_password BY 'secret'")
     await sql('GRANT ALL ON test.* TO shipped')
     const at = createWorkspace()
     mkdirSync(at.file('node_modules'))
-    symlinkSync(folderOf('mysql324'), at.file('node_modules/mysql2'))
+    symlinkSync(findOldClientFolder('mysql324'), at.file('node_modules/mysql2'))
     const url = `mysql://shipped:secret@127.0.0.1:${server.port}/test?sslmode=disable`
     expect(await at.holdfast('ls', '--store', url)).toMatchObject({ code: 0 })
   })
@@ -85,11 +85,11 @@ describe('on one server', () => {
     )
     expect((await runCliInProcess(at, 'show', 'none')).code).toBe(1)
     expect((await runCliInProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
-    expect((await waiting.ended).code).toBe(0)
-    letGo(at)
-    expect((await run.ended).code).toBe(79)
+    expect((await waiting.exited).code).toBe(0)
+    releaseHolders(at)
+    expect((await run.exited).code).toBe(79)
     watch.kill('SIGINT')
-    expect(await watch.ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await watch.exited).toMatchObject({ code: 0, stderr: '' })
   })
 
   it('runs the demo with the fence of MySQL, and leaves nothing but the record of its lease', async () => {
@@ -188,9 +188,9 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
     }
     // It makes the tables, and is refused the first write.
     expect((await createWorkspace().holdfast('run', 'k', '--store', url, '--wait', '0s', '--', 'true')).code).toBe(69)
-    other.step(3)
+    other.setClock(3)
     const found = await doctor()
-    other.step(0)
+    other.setClock(0)
     expect(found).toMatchObject({
       binlog_format: 'problem: STATEMENT',
       sync_binlog: 'warning: 0',
@@ -198,7 +198,7 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
       innodb_rollback_on_timeout: 'note: ON',
       'rights of this user': 'problem: insufficient',
     })
-    expectWarningOfClock(found.clock, 3_000)
+    expectClockWarning(found.clock, 3_000)
     const pool = other.pool()
     for (const set of [
       "binlog_format = 'MIXED'",

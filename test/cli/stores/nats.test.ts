@@ -10,8 +10,8 @@ import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
 import { parseNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { natsStore } from '../../../src/stores/nats/index.js'
 import { NatsServer } from '../../servers/nats.js'
-import { revocableLogin } from '../../stores/nats/harness.js'
-import { createWorkspace, hold, type OnTestFinished, type Workspace, waitUntil } from '../harness.js'
+import { startRevocableLogin } from '../../stores/nats/harness.js'
+import { createWorkspace, type OnTestFinished, startHolder, type Workspace, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 describe('nats:', () => {
@@ -49,14 +49,14 @@ describe('nats:', () => {
     await waitUntil('watch shows the change', () => watching.stdout().includes('revoked'))
     expect((await runCliInProcess(at, 'revoke', 'report', '--force')).code).toBe(0)
     held.endInput()
-    expect((await held.ended).code).toBe(79)
+    expect((await held.exited).code).toBe(79)
     watching.kill('SIGINT')
-    expect((await watching.ended).code).toBe(0)
+    expect((await watching.exited).code).toBe(0)
   })
 
   it.concurrent('--wait 0s skips beside a live holder', async ({ expect, onTestFinished }) => {
     const at = here('busy', onTestFinished)
-    await hold(at, 'busy')
+    await startHolder(at, 'busy')
     const { code, stderr } = await at.holdfast('run', 'busy', '--wait', '0s', '--', 'true')
     expect(code).toBe(75)
     expect(stderr).toMatch(/^holdfast: "busy" is held by /)
@@ -81,7 +81,7 @@ describe('nats:', () => {
     onTestFinished,
   }) => {
     const at = here('killed', onTestFinished)
-    const run = await hold(at, 'k', '--ttl', '12s', '--holder', 'dead')
+    const run = await startHolder(at, 'k', '--ttl', '12s', '--holder', 'dead')
     run.kill('SIGKILL')
     expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by dead any more')
   })
@@ -105,7 +105,7 @@ describe('nats:', () => {
     expect,
     onTestFinished,
   }) => {
-    const login = await revocableLogin(server, onTestFinished)
+    const login = await startRevocableLogin(server, onTestFinished)
     const at = createWorkspace(onTestFinished)
     at.env.HOLDFAST_STORE = `nats://app:secret@127.0.0.1:${login.port}/refused`
     const { store, consumers } = await withHeldKey('refused', onTestFinished)
@@ -114,7 +114,7 @@ describe('nats:', () => {
     const worker = at.start('schedule', 'mail', '--every', '1s', '--', 'echo', 'sent')
     await waitUntil('a run', () => worker.stdout() !== '')
     login.revoke()
-    expect((await waiting.ended).code).toBe(69)
+    expect((await waiting.exited).code).toBe(69)
     expect(await at.holdfast('elect', 'mailer', '--', 'true')).toMatchObject({
       code: 69,
       stderr: expect.stringContaining('check the credentials'),

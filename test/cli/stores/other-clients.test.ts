@@ -6,7 +6,7 @@ import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
-import { addNodeOption, createWorkspace, MAIN, type Workspace } from '../harness.js'
+import { addNodeOption, CLI_PATH, createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const ROOT = new URL('../../../', import.meta.url)
@@ -32,10 +32,10 @@ afterAll(async () => {
  */
 async function useAll(at: Workspace, { node, withDemo = false }: { node?: string; withDemo?: boolean } = {}) {
   const program = node ?? process.execPath
-  const holdfast = (...args: string[]) => at.spawn(program, [MAIN, ...args]).ended
+  const holdfast = (...args: string[]) => at.spawn(program, [CLI_PATH, ...args]).exited
   const read = (...args: string[]) => (node === undefined ? runCliInProcess(at, ...args) : holdfast(...args))
   expect(await read('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
-  const again = [program, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
+  const again = [program, CLI_PATH, 'run', 'k', '--wait', '0s', '--', 'true']
   expect(await holdfast('run', 'k', '--', ...again)).toMatchObject({
     code: 75,
     stderr: expect.stringContaining('held by'),
@@ -112,7 +112,7 @@ describe('SQLite by', () => {
     const at = project(client, '', folder)
     // The command prefers the driver of Node.
     if (driver !== 'node:sqlite' && !process.version.startsWith('v20.')) addNodeOption(at, '--no-experimental-sqlite')
-    // The snapshot of `fastStart` fits only this Node.
+    // The snapshot of `fastStartEnv` fits only this Node.
     if (node !== process.execPath) delete at.env.NODE_OPTIONS
     await useAll(at, { node })
   })

@@ -2,12 +2,12 @@
 import { expect, it } from 'vitest'
 import { tcpProxy } from '../../../src/testing/proxy.js'
 import { SOAK } from '../../runner/soak.js'
-import { Address } from '../../servers/address.js'
+import { ServerProxy } from '../../servers/address.js'
 import { EtcdServer } from '../../servers/etcd.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
-import { elect, MongodbServer, primaryOf } from '../../servers/mongodb.js'
+import { electPrimary, MongodbServer, waitForPrimary } from '../../servers/mongodb.js'
 import { NatsServer } from '../../servers/nats.js'
-import { mount } from '../../stores/kubernetes/harness.js'
+import { mountServiceAccount } from '../../stores/kubernetes/harness.js'
 import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
 
 const OPTIONS = { concurrent: true, timeout: 240_000 }
@@ -22,24 +22,24 @@ async function expectToResume(at: Workspace, store: string, outage: () => unknow
   const before = at.lines('runs').length + 1
   await waitUntil('further runs', () => at.lines('runs').length > before, 60_000)
   command.kill('SIGTERM')
-  expect(await command.ended).toMatchObject({ signal: null })
+  expect(await command.exited).toMatchObject({ signal: null })
 }
 
 it.runIf(SOAK).for([
   ['etcd://HOST', () => EtcdServer.start()],
   ['nats://HOST/leases', () => NatsServer.start()],
-  ['mongodb://HOST/app', () => MongodbServer.standalone()],
+  ['mongodb://HOST/app', () => MongodbServer.startStandalone()],
   ['kubernetes:', () => KubernetesServer.start()],
 ] as const)(
   'with %s, runs resume after the connections go silent',
   OPTIONS,
   async ([url, start], { onTestFinished }) => {
     const server = await start()
-    const address = await Address.of(server)
+    const address = await ServerProxy.start(server)
     onTestFinished(async () => void (await Promise.all([address.stop(), server.stop()])))
     const at = createWorkspace(onTestFinished)
     if (server instanceof KubernetesServer) {
-      const { folder, remove } = mount(server, await server.namespace())
+      const { folder, remove } = mountServiceAccount(server, await server.namespace())
       onTestFinished(remove)
       at.env.HOLDFAST_KUBERNETES_MOUNT = folder
       at.env.KUBERNETES_SERVICE_HOST = '127.0.0.1'
@@ -53,19 +53,19 @@ it.runIf(SOAK)(
   'with a direct connection to MongoDB, runs resume after a failover at one address',
   OPTIONS,
   async ({ onTestFinished }) => {
-    const members = await MongodbServer.replicaSet([{}, {}], { electionTimeoutMs: 120_000 })
-    const old = await primaryOf(members)
+    const members = await MongodbServer.startReplicaSet([{}, {}], { electionTimeoutMs: 120_000 })
+    const old = await waitForPrimary(members)
     const toOld = await tcpProxy({ port: old.port })
     onTestFinished(() => toOld.close())
-    const address = await Address.of(toOld)
+    const address = await ServerProxy.start(toOld)
     onTestFinished(async () => void (await Promise.all([address, ...members].map((one) => one.stop()))))
     const url = `mongodb://127.0.0.1:${address.port}/app?directConnection=true`
     await expectToResume(createWorkspace(onTestFinished), url, async () => {
-      await elect(members.filter((member) => member !== old))
+      await electPrimary(members.filter((member) => member !== old))
       // The address moves late, so the command's first new client still reaches the old primary.
       const { accepted } = toOld.counts
       await waitUntil('a new client', () => toOld.counts.accepted > accepted + 3, 60_000)
-      address.moveTo(await primaryOf(members))
+      address.moveTo(await waitForPrimary(members))
     })
   },
 )

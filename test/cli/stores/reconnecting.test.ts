@@ -20,9 +20,9 @@ import { ROOT } from '../../runner/projects.js'
 import { SOAK } from '../../runner/soak.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer, redisCli } from '../../servers/redis.js'
-import { RedisAddress } from '../../servers/redis-address.js'
-import { folderOf } from '../../stores/older-clients.js'
-import { clientKind } from '../../stores/redis/clients.js'
+import { RedisPrimaryEndpoint } from '../../servers/redis-address.js'
+import { findOldClientFolder } from '../../stores/older-clients.js'
+import { getClientKind } from '../../stores/redis/clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../../stores/redis/harness.js'
 import { createWorkspace, waitUntil } from '../harness.js'
 
@@ -41,7 +41,7 @@ const oldest = (...names: string[]): Client[] => (SOAK ? names.map((name) => ({ 
 async function scheduleWith({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext) {
   const at = createWorkspace(onTestFinished)
   mkdirSync(at.file('node_modules'))
-  symlinkSync(isOldest ? folderOf(name) : `${ROOT}/node_modules/${name}`, at.file(`node_modules/${name}`))
+  symlinkSync(isOldest ? findOldClientFolder(name) : `${ROOT}/node_modules/${name}`, at.file(`node_modules/${name}`))
   const worker = at.start('schedule', 'job', '--every', '1s', '--ttl', '4s', '--store', url, '--', 'echo', 'run')
   const runs = () => worker.stdout().split('\n').length - 1
   const runsAgain = async () => {
@@ -55,7 +55,10 @@ async function scheduleWith({ name, isOldest }: Client, url: string, { onTestFin
   return { runsAgain, stderr: worker.stderr }
 }
 
-async function startAddress({ onTestFinished }: TestContext, starting = RedisAddress.start()): Promise<RedisAddress> {
+async function startAddress(
+  { onTestFinished }: TestContext,
+  starting = RedisPrimaryEndpoint.start(),
+): Promise<RedisPrimaryEndpoint> {
   const address = await starting
   onTestFinished(() => address.stop())
   return address
@@ -78,7 +81,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
   it.for(redisClients.slice(0, SOAK ? undefined : 1))(
     'with %o, runs again after the failover of a Cluster of one shard behind one address',
     async (client, test) => {
-      const address = await startAddress(test, RedisAddress.clustered())
+      const address = await startAddress(test, RedisPrimaryEndpoint.startClustered())
       const { runsAgain } = await scheduleWith(client, address.url, test)
       await address.failOver()
       await runsAgain()
@@ -113,7 +116,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
   it.runIf(SOAK).for(redisClients.slice(0, 2))(
     'with %o, runs again after its connection to a node of a Cluster has gone silent',
     async (client, test) => {
-      const server = await RedisServer.clustered()
+      const server = await RedisServer.startSingleNodeCluster()
       const proxy = await tcpProxy({ port: server.port })
       test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
       await redisCli(server.port, 'config', 'set', 'cluster-announce-port', String(proxy.port))
@@ -131,7 +134,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     async (client, test) => {
       const { proxy } = await startAddress(test)
       const monitor = `sentinel monitor main ${proxy.host} ${proxy.port} 2` // one sentinel never agrees on a failover
-      const sentinel = await RedisServer.sentinel(monitor)
+      const sentinel = await RedisServer.startSentinel(monitor)
       test.onTestFinished(() => sentinel.stop())
       const { runsAgain } = await scheduleWith(client, `redis+sentinel://127.0.0.1:${sentinel.port}/main`, test)
       proxy.halfOpen('server')
@@ -239,7 +242,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
   it('a waiter whose connections have stopped responding is woken through new ones', async (test) => {
     const address = await startAddress(test)
     const connection = await openRedis(parseRedisUrl(address.url).target)
-    const direct = await clientKind('ioredis 6').standalone(address.primary.port)
+    const direct = await getClientKind('ioredis 6').standalone(address.primary.port)
     // This clock never moves, so the store does not probe its subscription.
     const [store, holder] = [connection.store({ clock: new VirtualClock() }), redisStore(direct.client)]
     test.onTestFinished(async () => {

@@ -8,19 +8,24 @@ import { createSecureContext, createServer, type Server } from 'node:tls'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { ROOT } from '../../runner/projects.js'
 import { RedisServer } from '../../servers/redis.js'
-import { Authority, type TlsServers, tlsCluster, tlsSentinels } from '../../servers/redis-tls.js'
-import { createWorkspace, MAIN } from '../harness.js'
+import {
+  RedisCertificateAuthority,
+  startTlsCluster,
+  startTlsSentinels,
+  type TlsServers,
+} from '../../servers/redis-tls.js'
+import { CLI_PATH, createWorkspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-let authority: Authority
+let authority: RedisCertificateAuthority
 beforeAll(async () => {
-  authority = await Authority.make()
+  authority = await RedisCertificateAuthority.create()
 })
 afterAll(() => authority?.remove())
 
 describe.each([
-  ['rediss+sentinel', '/holdfast', () => tlsSentinels(authority)],
-  ['rediss+cluster', '', () => tlsCluster(authority)],
+  ['rediss+sentinel', '/holdfast', () => startTlsSentinels(authority)],
+  ['rediss+cluster', '', () => startTlsCluster(authority)],
 ] as const)('%s:', (scheme, path, start) => {
   let servers: TlsServers
   beforeAll(async () => {
@@ -32,13 +37,13 @@ describe.each([
 
   it('run holds, a second one is refused, ls and doctor look, with ?ca=', async () => {
     const at = createWorkspace()
-    at.env.HOLDFAST_STORE = url(`?ca=${encodeURIComponent(authority.file)}`)
-    const again = [process.execPath, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
+    at.env.HOLDFAST_STORE = url(`?ca=${encodeURIComponent(authority.caFile)}`)
+    const again = [process.execPath, CLI_PATH, 'run', 'k', '--wait', '0s', '--', 'true']
     expect(await at.holdfast('run', 'k', '--', ...again)).toMatchObject({
       code: 75,
       stderr: expect.stringContaining('is held by'),
     })
-    expect(await at.holdfast('run', 'k', '--', process.execPath, MAIN, 'ls')).toMatchObject({
+    expect(await at.holdfast('run', 'k', '--', process.execPath, CLI_PATH, 'ls')).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/\nk /),
       stderr: '',
@@ -55,15 +60,15 @@ describe.each([
 })
 
 describe('rediss: behind a proxy that has another certificate for handshakes without a name', () => {
-  let fallback: Authority
+  let fallback: RedisCertificateAuthority
   let server: RedisServer
   let proxy: Server
-  const identityOf = ({ file }: Authority) => ({
+  const identityOf = ({ caFile: file }: RedisCertificateAuthority) => ({
     cert: readFileSync(join(file, '../cert.pem')),
     key: readFileSync(join(file, '../key.pem')),
   })
   beforeAll(async () => {
-    fallback = await Authority.make()
+    fallback = await RedisCertificateAuthority.create()
     server = await RedisServer.start()
     const named = createSecureContext(identityOf(authority))
     proxy = createServer({ ...identityOf(fallback), SNICallback: (_, use) => use(null, named) })
@@ -86,7 +91,7 @@ describe('rediss: behind a proxy that has another certificate for handshakes wit
       mkdirSync(at.file('node_modules'))
       symlinkSync(join(ROOT, 'node_modules', client), at.file(`node_modules/${client}`))
       const { port } = proxy.address() as AddressInfo
-      const url = `rediss://${host}:${port}?family=4&ca=${encodeURIComponent(trusted().file)}${more}`
+      const url = `rediss://${host}:${port}?family=4&ca=${encodeURIComponent(trusted().caFile)}${more}`
       const listed = { code: 0, stderr: 'holdfast: no leases are held\n' }
       expect(await runCliInProcess(at, 'ls', '--store', url)).toMatchObject(listed)
     })

@@ -7,14 +7,14 @@ import { freePort } from '../../servers/ports.js'
 import { programPath } from '../../servers/programs.js'
 import { RedisCluster, RedisReplication, RedisServer, redisCli } from '../../servers/redis.js'
 import {
-  beating,
+  CLI_PATH,
   createWorkspace,
-  letGo,
-  lives,
-  MAIN,
+  heartbeatCommand,
+  isProcessAlive,
   type OnTestFinished,
+  parseOrderedTokens,
+  releaseHolders,
   SHORT_TTL,
-  tokensInTurn,
   type Workspace,
   waitForNoProcess,
   waitUntil,
@@ -66,11 +66,11 @@ describe('on one server', () => {
     expect(shown).not.toHaveProperty('claim')
     expect((await runCliInProcess(at, 'show', 'none')).code).toBe(1)
     expect((await runCliInProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
-    expect((await waiting.ended).code).toBe(0)
-    letGo(at)
-    expect((await run.ended).code).toBe(79)
+    expect((await waiting.exited).code).toBe(0)
+    releaseHolders(at)
+    expect((await run.exited).code).toBe(79)
     watch.kill('SIGINT')
-    expect(await watch.ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await watch.exited).toMatchObject({ code: 0, stderr: '' })
     await waitForNoProcess(at)
   })
 
@@ -78,16 +78,16 @@ describe('on one server', () => {
     'holders do not overlap when one is stopped past its ttl, with a command that %s SIGTERM',
     async (reaction, { expect, onTestFinished }) => {
       const at = placeOn(own(), onTestFinished)
-      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...beating({ stubborn: reaction === 'ignores' }))
+      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...heartbeatCommand({ stubborn: reaction === 'ignores' }))
       await waitUntil('it writes', () => at.lines('beats').length > 0)
       const command = at.processes().find(({ command }) => command.startsWith('sh -c'))?.pid ?? 0
       run.kill('SIGSTOP')
       const write = 'echo "$HOLDFAST_TOKEN" >> beats'
       expect((await at.holdfast('run', 'k', '--wait', '1m', '--', 'sh', '-c', write)).code).toBe(0)
-      expect(lives(command)).toBe(false)
+      expect(isProcessAlive(command)).toBe(false)
       run.kill('SIGCONT')
-      expect((await run.ended).code).toBe(79)
-      expect(tokensInTurn(at.lines('beats'))).toHaveLength(2)
+      expect((await run.exited).code).toBe(79)
+      expect(parseOrderedTokens(at.lines('beats'))).toHaveLength(2)
     },
   )
 
@@ -98,10 +98,10 @@ describe('on one server', () => {
     const mortal = await RedisServer.start()
     try {
       const at = placeOn(urlOf(mortal.port), onTestFinished)
-      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...beating())
+      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...heartbeatCommand())
       await waitUntil('it writes', () => at.lines('beats').length > 0)
       await mortal.kill()
-      const { code, stderr } = await run.ended
+      const { code, stderr } = await run.exited
       expect(code).toBe(79)
       expect(stderr.split('\n').filter((line) => line !== '' && !line.startsWith('holdfast: '))).toEqual([])
       await waitForNoProcess(at)
@@ -116,7 +116,7 @@ describe('on one server', () => {
       const watch = placeOn(urlOf(mortal.port), onTestFinished).start('watch', 'k')
       await waitUntil('it watches', () => watch.stdout().includes('unknown'))
       await mortal.kill()
-      expect(await watch.ended).toMatchObject({ code: 69, stderr: expect.stringMatching(/^holdfast: [^\n]*\n$/) })
+      expect(await watch.exited).toMatchObject({ code: 69, stderr: expect.stringMatching(/^holdfast: [^\n]*\n$/) })
     } finally {
       await mortal.stop()
     }
@@ -141,7 +141,7 @@ describe('on one server', () => {
       const demo = at.start('demo', '--store')
       await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))
       demo.kill(signal)
-      await demo.ended
+      await demo.exited
       await waitForNoProcess(at)
       expect(await redisCli({ port: server.port, db: databases }, 'keys', '*fence*')).toBe('')
     },
@@ -166,8 +166,8 @@ describe('a password', () => {
     await waitUntil('it runs', () => at.lines('started').length > 0)
     expect(at.processes().length).toBeGreaterThanOrEqual(3)
     for (const { command } of at.processes()) expect(command).not.toContain('wörd')
-    letGo(at)
-    expect(await run.ended).toMatchObject({ code: 0, stderr: '', stdout: '' })
+    releaseHolders(at)
+    expect(await run.exited).toMatchObject({ code: 0, stderr: '', stdout: '' })
   })
 
   it.each(['', '1'])('is not repeated when it is wrong, with HOLDFAST_DEBUG=%j', async (debug) => {
@@ -321,7 +321,7 @@ describe('through Sentinel', () => {
       const at = placeOn(
         `redis+sentinel://127.0.0.1:${await freePort()},${hosts.join(',')}/${replication.name}?replicas=1`,
       )
-      expect(await at.holdfast('run', 'k', '--', process.execPath, MAIN, 'show', 'k')).toMatchObject({
+      expect(await at.holdfast('run', 'k', '--', process.execPath, CLI_PATH, 'show', 'k')).toMatchObject({
         code: 0,
         stdout: expect.stringMatching(/state {8}held/),
         stderr: '',
@@ -373,12 +373,12 @@ describe('a quorum', () => {
       expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
       if (SOAK) expect((await at.holdfast('demo', '--store')).stdout).toContain('the demo has no fence for this store')
       await others[0]?.kill()
-      expect(await at.holdfast('run', 'k', '--', process.execPath, MAIN, 'ls')).toMatchObject({
+      expect(await at.holdfast('run', 'k', '--', process.execPath, CLI_PATH, 'ls')).toMatchObject({
         code: 0,
         stdout: expect.stringMatching(/\nk /),
         stderr: '',
       })
-      const again = [process.execPath, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
+      const again = [process.execPath, CLI_PATH, 'run', 'k', '--wait', '0s', '--', 'true']
       expect((await at.holdfast('run', 'k', '--', ...again)).code).toBe(75) // held, though one node fails at once
       const { code, stdout } = await runCliInProcess(at, 'doctor')
       expect(stdout).toMatch(/warning +- +nodes +2 of 3 responding, 2 required/)

@@ -50,8 +50,8 @@ describe('Redis', () => {
   let sentinel: RedisServer
   let seed: RedisServer
   beforeAll(async () => {
-    ;[primary, seed] = await Promise.all([RedisServer.start(), RedisServer.clustered()])
-    sentinel = await RedisServer.sentinel(`sentinel monitor main ${HOST} ${primary.port} 1`)
+    ;[primary, seed] = await Promise.all([RedisServer.start(), RedisServer.startSingleNodeCluster()])
+    sentinel = await RedisServer.startSentinel(`sentinel monitor main ${HOST} ${primary.port} 1`)
   })
   afterAll(() => Promise.all([primary, sentinel, seed].map((server) => server?.stop())))
 

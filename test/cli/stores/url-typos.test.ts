@@ -2,7 +2,7 @@
 import { afterAll, beforeEach, expect, it, vi } from 'vitest'
 import { warnAboutUrlTypos } from '../../../src/cli/stores/url-warnings.js'
 import { systemClock } from '../../../src/core/clock.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 
 // A warning is printed only once a minute.
 let minutes = 0

@@ -6,7 +6,7 @@ import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { parsePostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { parseQuorumUrl } from '../../../src/cli/stores/quorum/open.js'
 import { parseRedisUrl } from '../../../src/cli/stores/redis/open.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { createWorkspace } from '../harness.js'
 
 const server = (host: string, port = 6_379) => ({ is: 'server', host: { host, port } })

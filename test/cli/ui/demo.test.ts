@@ -103,7 +103,7 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   const file = /^sqlite:(.*)$/m.exec(demo.stdout())?.[1] ?? ''
   expect(existsSync(file)).toBe(true)
   demo.kill('SIGINT')
-  expect(await demo.ended).toMatchObject({ code: 0, stderr: '' })
+  expect(await demo.exited).toMatchObject({ code: 0, stderr: '' })
   expect(at.processes()).toEqual([])
   expect(existsSync(file)).toBe(false)
 })

@@ -5,7 +5,7 @@ import { get } from 'node:http'
 import { expect, it, onTestFinished } from 'vitest'
 import { requires } from '../../servers/programs.js'
 import { RedisServer } from '../../servers/redis.js'
-import { createWorkspace, hold, waitUntil } from '../harness.js'
+import { createWorkspace, startHolder, waitUntil } from '../harness.js'
 
 async function statusFor(port: string, host: string): Promise<number> {
   const [response] = await once(get({ host: '127.0.0.1', port, path: '/?data=list', headers: { host } }), 'response')
@@ -18,7 +18,7 @@ it('it answers only to its own host names, has no actions, hides the password, a
   const at = createWorkspace()
   at.env.HOLDFAST_STORE = `redis://:hunter2@127.0.0.1:${redis.port}`
   const ui = at.start('ui', '--port', '0')
-  await hold(at, 'backup')
+  await startHolder(at, 'backup')
   const port = await waitUntil('it listens', () => /localhost:(\d+)/.exec(ui.stdout())?.[1])
   const hosts = [`localhost:${port}`, '127.0.0.1:9000', `other.test:${port}`, 'localhost.other.test']
   expect(await Promise.all(hosts.map((host) => statusFor(port, host)))).toEqual([200, 200, 403, 403])
@@ -33,7 +33,7 @@ it('it answers only to its own host names, has no actions, hides the password, a
   const second = await at.holdfast('ui', '--port', port)
   expect(second).toMatchObject({ code: 69, stderr: expect.stringMatching(/EADDRINUSE.*choose another with --port/) })
   ui.kill('SIGTERM')
-  expect(await ui.ended).toMatchObject({ code: 0, stderr: '' })
+  expect(await ui.exited).toMatchObject({ code: 0, stderr: '' })
 })
 
 it('it listens on 127.0.0.1 only', async () => {

@@ -35,30 +35,30 @@ export interface ClientCase {
   readonly title: string
   /** The expected failure of the naive client. */
   readonly naive: RegExp
-  run(stage: Stage): Promise<void>
+  run(stage: CaseFixture): Promise<void>
 }
 
 /** The fixture of a case: a store behind a faulty network, clients, and control over time. */
-export interface Stage {
+export interface CaseFixture {
   client(): CaseClient
   readonly memory: LeaseStore
   readonly net: FaultyStore
   /** Advances all clocks. */
   advance(ms: number): Promise<void>
   /** The host of the clients sleeps: the store's time and the time of day go on, its monotonic clock stands still. */
-  sleep(ms: number): void
+  suspendHost(ms: number): void
   /** The outcome of a promise, which must come within so many ms. */
-  outcome<T>(promise: Promise<T>, withinMs: number): Promise<Outcome<T>>
+  settleWithin<T>(promise: Promise<T>, withinMs: number): Promise<Outcome<T>>
 }
 
 export type Outcome<T> = { readonly value: T; readonly error?: undefined } | { readonly error: Error }
 
-export interface Time {
+export interface TimeControl {
   advance(ms: number): Promise<void>
   stepWall(ms: number): void
 }
 
-export function makeStage(make: (store: LeaseStore) => CaseClient, time: Time): Stage {
+export function createCaseFixture(make: (store: LeaseStore) => CaseClient, time: TimeControl): CaseFixture {
   let sleptMs = 0
   const storeClock = {
     monoMs: () => performance.now() + sleptMs,
@@ -72,11 +72,11 @@ export function makeStage(make: (store: LeaseStore) => CaseClient, time: Time): 
     memory,
     net,
     advance: time.advance,
-    sleep(ms) {
+    suspendHost(ms) {
       sleptMs += ms
       time.stepWall(ms)
     },
-    async outcome<T>(promise: Promise<T>, withinMs: number) {
+    async settleWithin<T>(promise: Promise<T>, withinMs: number) {
       let settled: Outcome<T> | undefined
       promise.then(
         (value) => {

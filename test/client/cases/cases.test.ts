@@ -3,13 +3,13 @@ import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../src/index.js'
 import { seededRandom } from '../../../src/testing/index.js'
 import { createNaive } from '../naive-client.js'
-import { makeStage, type Time } from './case.js'
-import { countTimersBy, inputCases } from './input.js'
+import { createCaseFixture, type TimeControl } from './case.js'
+import { inputCases, setTimerCounter } from './input.js'
 import { renewalCases } from './renewal.js'
 
 const cases = [...inputCases, ...renewalCases]
 
-const time: Time = {
+const time: TimeControl = {
   advance: async (ms) => void (await vi.advanceTimersByTimeAsync(ms)),
   stepWall: (ms) => void vi.setSystemTime(Date.now() + ms),
 }
@@ -17,7 +17,7 @@ const time: Time = {
 describe('cases', () => {
   beforeEach(() => {
     vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'setInterval', 'clearInterval', 'Date', 'performance'] })
-    countTimersBy(() => vi.getTimerCount())
+    setTimerCounter(() => vi.getTimerCount())
   })
   afterEach(() => void vi.useRealTimers())
 
@@ -26,10 +26,10 @@ describe('cases', () => {
   const naive = (store: LeaseStore) => createNaive({ store, onLost: () => {} })
 
   for (const { title, run, naive: why } of cases) {
-    it(title, () => run(makeStage(client, time)))
+    it(title, () => run(createCaseFixture(client, time)))
 
     it(`a naive client fails: ${title}`, async () => {
-      await expect(run(makeStage(naive, time))).rejects.toThrow(why)
+      await expect(run(createCaseFixture(naive, time))).rejects.toThrow(why)
     })
   }
 })

@@ -11,7 +11,7 @@ export const inputCases: ClientCase[] = [
   {
     title: 'a ttl that is not a positive number is refused at once as an invalid option',
     naive: /ttlMs NaN was not refused by name/,
-    async run({ client, net, outcome }) {
+    async run({ client, net, settleWithin: outcome }) {
       const leases = client()
       for (const ttlMs of [Number.NaN, Number.POSITIVE_INFINITY, 0, -1, '1000', null, 1e-3] as number[]) {
         const { error } = await outcome(leases.acquire('k', { ttlMs, waitMs: 500 }), 2_000)
@@ -70,7 +70,7 @@ export const inputCases: ClientCase[] = [
   {
     title: 'a wait of 0 is exactly one attempt: a free lease is taken, a held one refused at once',
     naive: /a free lease was not taken/,
-    async run({ client, net, outcome }) {
+    async run({ client, net, settleWithin: outcome }) {
       const { error } = await outcome(client().acquire('free', { waitMs: 0 }), 1_000)
       check(error === undefined, `a free lease was not taken: ${error}`)
       check(net.callsOf('acquire').length === 1, 'it took more than one attempt')
@@ -82,7 +82,7 @@ export const inputCases: ClientCase[] = [
   {
     title: 'an invalid waitMs is refused by name',
     naive: /waitMs -1 was not refused by name/,
-    async run({ client, outcome }) {
+    async run({ client, settleWithin: outcome }) {
       for (const waitMs of [-1, Number.NaN, null, '500'] as number[]) {
         const { error } = await outcome(client().acquire('k', { waitMs }), 2_000)
         check(isRefusal(error, 'waitMs'), `waitMs ${waitMs} was not refused by name: ${error}`)
@@ -92,7 +92,7 @@ export const inputCases: ClientCase[] = [
   {
     title: 'an endless wait, and one of 40 days, end with the release; an endless one obeys its signal',
     naive: /gave up/,
-    async run({ client, advance, outcome }) {
+    async run({ client, advance, settleWithin: outcome }) {
       for (const waitMs of [Number.POSITIVE_INFINITY, 40 * DAY_MS, undefined]) {
         const lease = await client().acquire('k')
         const next = client().acquire('k', waitMs === undefined ? {} : { waitMs })
@@ -117,7 +117,7 @@ export const inputCases: ClientCase[] = [
   {
     title: 'a name is refused before any command, or works as it is, whatever the store',
     naive: /"" was not refused/,
-    async run({ client, net, memory, outcome }) {
+    async run({ client, net, memory, settleWithin: outcome }) {
       const leases = client()
       for (const key of ['', 'a\0b', '\ud83d', 'x'.repeat(513), 'é'.repeat(257), 'x'.repeat(5_000), undefined, null]) {
         const { error } = await outcome(leases.acquire(key as string, { waitMs: 100 }), 1_000)
@@ -138,6 +138,6 @@ export const inputCases: ClientCase[] = [
 
 /** Timers of the runner's clock that are still set. */
 let timersLeft = () => 0
-export function countTimersBy(count: () => number): void {
+export function setTimerCounter(count: () => number): void {
   timersLeft = count
 }

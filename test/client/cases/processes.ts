@@ -5,14 +5,14 @@ import { join } from 'node:path'
 import Database from 'libsql'
 import { createLeases } from '../../../src/index.js'
 import { sqliteStore } from '../../../src/stores/sqlite/index.js'
-import { type Kind, type Program, start } from '../programs/program.js'
+import { type ClientKind, type Program, startProgram } from '../programs/program.js'
 import { check, fail } from './case.js'
 
 export interface ProcessCase {
   readonly title: string
   /** The expected failure of the naive client. */
   readonly naive: RegExp
-  run(kind: Kind): Promise<void>
+  run(kind: ClientKind): Promise<void>
 }
 
 const DAY_MS = 86_400_000
@@ -25,7 +25,7 @@ const LOSS_WARNINGS =
 
 /** Checks that the program exits promptly and prints no error besides `expected`. Returns its output. */
 async function quietly(program: Program, expected: RegExp | '' = ''): Promise<readonly string[]> {
-  const { code, stderr, lines } = await program.ended
+  const { code, stderr, lines } = await program.exited
   check(code === 0 && stderr.replace(expected, '') === '', `it ended with ${code}, and said: ${stderr}`)
   return lines
 }
@@ -57,16 +57,16 @@ async function inFolder(run: (path: string) => Promise<void>): Promise<void> {
 
 /** Starts a worker that holds the lease and a client that waits for it, then signals the worker. */
 async function shutDown(
-  kind: Kind,
+  kind: ClientKind,
   how: 'idle' | 'slow' | 'never',
   ttlMs: number,
   signal: NodeJS.Signals,
   judge: (program: Program, gotIn: Promise<number>, signalledMs: number) => Promise<void>,
 ): Promise<void> {
   await inFolder(async (path) => {
-    const program = start(kind, 'worker', path, how, String(ttlMs))
+    const program = startProgram(kind, 'worker', path, how, String(ttlMs))
     try {
-      await program.said('working')
+      await program.waitForLine('working')
       await contend(path, async (gotIn) => {
         const signalledMs = Date.now()
         program.kill(signal)
@@ -74,7 +74,7 @@ async function shutDown(
       })
     } finally {
       program.kill('SIGKILL')
-      await program.ended
+      await program.exited
     }
   })
 }
@@ -85,7 +85,7 @@ export const processCases: ProcessCase[] = [
       title: `a ttl and a wait of ${ms} ms, in real time: no warning, no burst, nothing ends early`,
       naive: /TimeoutOverflowWarning/,
       async run(kind) {
-        const lines = await quietly(start(kind, 'long', String(ms)))
+        const lines = await quietly(startProgram(kind, 'long', String(ms)))
         check(lines.join() === 'held true, renewals 0', `it said: ${lines.join()}`)
       },
     }),
@@ -95,7 +95,7 @@ export const processCases: ProcessCase[] = [
       title: `a background failure (${fault}) aborts the signal and does not crash the process`,
       naive: /it ended with 1, and said: .*(down|the response was lost|the lock was lost|the listener failed)/s,
       async run(kind) {
-        const lines = await quietly(start(kind, 'outage', fault), LOSS_WARNINGS)
+        const lines = await quietly(startProgram(kind, 'outage', fault), LOSS_WARNINGS)
         check(lines.filter((line) => line === 'lost').length >= 1, 'the signal did not abort')
         check(lines.includes('again true') && lines.at(-1) === 'end', `it said: ${lines.join()}`)
       },
@@ -105,7 +105,7 @@ export const processCases: ProcessCase[] = [
     title: 'the event loop is blocked past the expiry: lost in the first turn after it, before a renewal is sent',
     naive: /still held after the block/,
     async run(kind) {
-      const lines = await quietly(start(kind, 'blocked'), LOSS_WARNINGS)
+      const lines = await quietly(startProgram(kind, 'blocked'), LOSS_WARNINGS)
       check(lines.includes('next granted'), 'the store did not let the next one in')
       check(lines.includes('held false'), 'still held after the block')
       check(lines.includes('aborted true'), 'the signal was not set in the first turn')
@@ -118,7 +118,7 @@ export const processCases: ProcessCase[] = [
     title: 'acquire, release, close: no timer is left, and the process ends by itself',
     naive: /left 1 timers/,
     async run(kind) {
-      const [said] = await quietly(start(kind, 'ending', 'release'))
+      const [said] = await quietly(startProgram(kind, 'ending', 'release'))
       check(said === 'timers 0', `left ${said?.split(' ')[1]} timers`)
     },
   },
@@ -126,7 +126,7 @@ export const processCases: ProcessCase[] = [
     title: '10,000 short leases with a ttl of an hour leave no timers',
     naive: /left 10000 timers/,
     async run(kind) {
-      const lines = await quietly(start(kind, 'ending', 'many'))
+      const lines = await quietly(startProgram(kind, 'ending', 'many'))
       const timers = Number(lines[0]?.split(' ')[1])
       check(timers <= 1, `left ${timers} timers`)
     },
@@ -136,9 +136,9 @@ export const processCases: ProcessCase[] = [
     naive: /overlapped with its work/,
     async run(kind) {
       await shutDown(kind, 'slow', LONG_MS, 'SIGTERM', async (program, gotIn) => {
-        const [inMs, endedMs] = await Promise.all([gotIn, program.said('work ended')])
+        const [inMs, endedMs] = await Promise.all([gotIn, program.waitForLine('work ended')])
         check(inMs >= endedMs, `another got in ${endedMs - inMs} ms before the end: it overlapped with its work`)
-        const { code, lines } = await program.ended
+        const { code, lines } = await program.exited
         check(code === 0 && lines.includes('closed'), `it ended with ${code}: ${lines.join()}`)
       })
     },
@@ -156,36 +156,36 @@ export const processCases: ProcessCase[] = [
           },
           () => {},
         )
-        await Promise.race([program.said('not closed'), program.said('closed')])
-        if (program.hasSaid('closed')) fail('it was released under work that still runs')
-        const refusedMs = await program.said('not closed: DRAIN_TIMEOUT job')
+        await Promise.race([program.waitForLine('not closed'), program.waitForLine('closed')])
+        if (program.hasPrinted('closed')) fail('it was released under work that still runs')
+        const refusedMs = await program.waitForLine('not closed: DRAIN_TIMEOUT job')
         check(refusedMs - signalledMs >= 900, 'the drain was cut short')
         check(Number.isNaN(inMs), 'another got in during the drain')
         // The process lives on, so the wait fails if the lease is still renewed.
         await gotIn
         check(inMs - refusedMs > 1_000, 'it was released')
-        check(!program.hasSaid('work ended'), 'the work was to go on')
+        check(!program.hasPrinted('work ended'), 'the work was to go on')
       })
     },
   },
 ]
 
 /** Cases that the naive client may pass too. */
-export const alsoProcesses: Omit<ProcessCase, 'naive'>[] = [
+export const holdfastOnlyProcessCases: Omit<ProcessCase, 'naive'>[] = [
   {
     title: 'a pending wait keeps the process alive until it has its answer',
     async run(kind) {
-      const said = (await quietly(start(kind, 'ending', 'wait'))).at(-1)
+      const said = (await quietly(startProgram(kind, 'ending', 'wait'))).at(-1)
       check(said?.startsWith('token ') === true, 'it ended without an answer')
     },
   },
   {
     title: 'a forgotten lease keeps its process alive and is renewed',
     async run(kind) {
-      const program = start(kind, 'ending', 'forget')
-      await program.said('holder held')
+      const program = startProgram(kind, 'ending', 'forget')
+      await program.waitForLine('holder held')
       program.kill('SIGKILL')
-      await program.ended
+      await program.exited
     },
   },
   {
@@ -193,7 +193,7 @@ export const alsoProcesses: Omit<ProcessCase, 'naive'>[] = [
     async run(kind) {
       await shutDown(kind, 'idle', LONG_MS, 'SIGTERM', async (program, gotIn) => {
         await gotIn
-        check((await program.ended).code === 0, 'it did not end well')
+        check((await program.exited).code === 0, 'it did not end well')
       })
     },
   },

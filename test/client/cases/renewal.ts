@@ -5,7 +5,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: 'a renewal on its way at the release is no loss, and no renewal follows',
     naive: /a released lease was reported lost/,
-    async run({ client, net, advance, outcome }) {
+    async run({ client, net, advance, settleWithin: outcome }) {
       const leases = client()
       net.always('renew', { delayBeforeMs: 200 })
       for (let round = 1; round <= 50; round++) {
@@ -45,7 +45,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: 'a release whose reply, or request, was lost is followed by no renewal, and the key is free',
     naive: /no answer within/,
-    async run({ client, net, memory, advance, outcome }) {
+    async run({ client, net, memory, advance, settleWithin: outcome }) {
       for (const fault of [{ dropAfter: true }, { dropBefore: true }]) {
         const lease = await client().acquire('k', { ttlMs: 4_000 })
         net.next('release', fault)
@@ -124,7 +124,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: 'an old renewal that fails after a newer one succeeded does not end the lease',
     naive: /an old failure ended a lease that was renewed since/,
-    async run({ client, net, advance, outcome }) {
+    async run({ client, net, advance, settleWithin: outcome }) {
       const lease = await client().acquire('k', { ttlMs: 10_000, renew: false })
       net.next('renew', { delayBeforeMs: 3_000, fail: new Error('reset') })
       lease.renew().catch(() => {})
@@ -140,7 +140,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: 'the host sleeps for three ttls: at wake-up its lease is lost, and it says so before anything is sent',
     naive: /still held after the host slept/,
-    async run({ client, memory, net, advance, sleep }) {
+    async run({ client, memory, net, advance, suspendHost: sleep }) {
       const lease = await client().acquire('k', { ttlMs: 10_000 })
       let aborted = false
       lease.signal.addEventListener('abort', () => {
@@ -159,7 +159,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: 'a holder that overran its ttl neither releases nor prolongs the lease of the next',
     naive: /still held after its ttl/,
-    async run({ client, memory, advance, outcome }) {
+    async run({ client, memory, advance, settleWithin: outcome }) {
       const lease = await client().acquire('k', { ttlMs: 1_000, renew: false })
       await advance(1_500)
       const next = await client().acquire('k', { ttlMs: 60_000, renew: false })
@@ -194,7 +194,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: 'if the lease expires before the work returns, the error reports the loss and carries the value',
     naive: /the value is gone/,
-    async run({ client, advance, outcome }) {
+    async run({ client, advance, settleWithin: outcome }) {
       const held = client().hold('k', { ttlMs: 1_000, renew: false }, async () => {
         await advance(2_000)
         return 42
@@ -208,7 +208,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: "if the work throws and the release fails, the caller gets the work's error",
     naive: /another error took its place/,
-    async run({ client, net, outcome }) {
+    async run({ client, net, settleWithin: outcome }) {
       const mine = new Error('mine')
       const held = client().hold('k', {}, () => {
         net.always('any', { fail: new Error('down') })
@@ -221,7 +221,7 @@ export const renewalCases: ClientCase[] = [
   {
     title: 'a release is bounded in time, whatever the wait was, and a second one is harmless',
     naive: /no answer within 3000 ms/,
-    async run({ client, net, outcome }) {
+    async run({ client, net, settleWithin: outcome }) {
       const waitMs = Number.POSITIVE_INFINITY
       const lease = await client().acquire('k', { waitMs: Math.min(waitMs, 30_000) })
       net.hang()

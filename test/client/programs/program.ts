@@ -2,20 +2,20 @@
 
 import { spawn } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
-import { fastStart } from '../../runner/fast-start.js'
+import { fastStartEnv } from '../../runner/fast-start.js'
 
-export type Kind = 'holdfast' | 'naive'
+export type ClientKind = 'holdfast' | 'naive'
 
 export interface Program {
   /** Resolves with the time at which the program printed a line with this start. Rejects if it exits first. */
-  said(start: string): Promise<number>
+  waitForLine(start: string): Promise<number>
   /** Whether it has said so by now. */
-  hasSaid(start: string): boolean
+  hasPrinted(start: string): boolean
   kill(signal: NodeJS.Signals): void
-  readonly ended: Promise<Ended>
+  readonly exited: Promise<ProgramResult>
 }
 
-export interface Ended {
+export interface ProgramResult {
   readonly code: number | null
   readonly stderr: string
   /** What it said, without the times. */
@@ -25,14 +25,14 @@ export interface Ended {
 /** A single program takes no longer, even on a busy machine. */
 const LONGEST_MS = 45_000
 
-export const start = (kind: Kind, name: string, ...args: string[]): Program =>
-  startWithLimit(LONGEST_MS, kind, name, ...args)
+export const startProgram = (kind: ClientKind, name: string, ...args: string[]): Program =>
+  startProgramWithTimeout(LONGEST_MS, kind, name, ...args)
 
 /** Kills the program if it is still running after `limitMs`. */
-export function startWithLimit(limitMs: number, kind: Kind, name: string, ...args: string[]): Program {
+export function startProgramWithTimeout(limitMs: number, kind: ClientKind, name: string, ...args: string[]): Program {
   const path = fileURLToPath(new URL(`./${name}.mjs`, import.meta.url))
   const loader = kind === 'naive' ? ['--import', 'tsx'] : []
-  const env = { ...fastStart(), PATH: process.env.PATH, HOME: process.env.HOME }
+  const env = { ...fastStartEnv(), PATH: process.env.PATH, HOME: process.env.HOME }
   const child = spawn(process.execPath, [...loader, path, kind, ...args], { env })
   const heard: { atMs: number; text: string }[] = []
   let stderr = ''
@@ -55,7 +55,7 @@ export function startWithLimit(limitMs: number, kind: Kind, name: string, ...arg
     stderr += chunk
   })
   const limit = setTimeout(() => child.kill('SIGKILL'), limitMs)
-  const ended = new Promise<Ended>((resolve) => {
+  const ended = new Promise<ProgramResult>((resolve) => {
     child.once('close', (code) => {
       clearTimeout(limit)
       over = true
@@ -65,7 +65,7 @@ export function startWithLimit(limitMs: number, kind: Kind, name: string, ...arg
   })
   const find = (text: string) => heard.find((line) => line.text.startsWith(text))
   return {
-    async said(text) {
+    async waitForLine(text) {
       for (;;) {
         const line = find(text)
         if (line !== undefined) return line.atMs
@@ -74,8 +74,8 @@ export function startWithLimit(limitMs: number, kind: Kind, name: string, ...arg
         await new Promise<void>((resolve) => listeners.push(resolve))
       }
     },
-    hasSaid: (text) => find(text) !== undefined,
+    hasPrinted: (text) => find(text) !== undefined,
     kill: (signal) => void child.kill(signal),
-    ended,
+    exited: ended,
   }
 }

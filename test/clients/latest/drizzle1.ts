@@ -5,30 +5,30 @@ import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
 import { drizzle as drizzlePg } from 'drizzle-orm/node-postgres'
 import { drizzle as drizzlePostgresJs } from 'drizzle-orm/postgres-js'
 import { createPool } from 'mysql2/promise'
-import type { Opened, OpenedSynchronously, Place } from '../../stores/shared/sql/opened-orm.js'
+import type { OpenedOrm, OpenedSyncOrm, OrmOptions } from '../../stores/shared/sql/opened-orm.js'
 
 const insert = (id: string) => sql`insert into notes (id) values (${id})`
 
-export function open({ engine, url }: Place): Opened {
+export function open({ engine, url }: OrmOptions): OpenedOrm {
   const db = engine === 'postgres' ? drizzlePg(url) : drizzleMysql({ client: createPool(url) })
   return opened(db)
 }
 
-export const openOnPostgresJs = ({ url }: Place): Opened => opened(drizzlePostgresJs(url))
+export const openOnPostgresJs = ({ url }: OrmOptions): OpenedOrm => opened(drizzlePostgresJs(url))
 
-type Executing = Opened['db'] & { execute(query: ReturnType<typeof insert>): PromiseLike<unknown> }
+type Executing = OpenedOrm['db'] & { execute(query: ReturnType<typeof insert>): PromiseLike<unknown> }
 type Database = Executing & {
   transaction<T>(work: (tx: Executing) => Promise<T>): Promise<T>
   readonly $client: { end(): unknown }
 }
 
-const opened = (db: Database): Opened => ({
+const opened = (db: Database): OpenedOrm => ({
   db,
   transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.execute(insert(id)))),
   close: () => db.$client.end(),
 })
 
-export function openSynchronously(path: string): OpenedSynchronously {
+export function openSynchronously(path: string): OpenedSyncOrm {
   const db = drizzleSqlite(path)
   return {
     db,

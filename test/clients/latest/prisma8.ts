@@ -3,7 +3,7 @@
 import { defineContract, postgres15, postgresDriver, rel } from '@prisma/orm-postgres/contract-builder'
 import postgres, { type PostgresOptionsBase } from '@prisma/orm-postgres/runtime'
 import pg from 'pg'
-import type { Opened, Place } from '../../stores/shared/sql/opened-orm.js'
+import type { OpenedOrm, OrmOptions } from '../../stores/shared/sql/opened-orm.js'
 
 const contract = defineContract(
   { requiredCapabilities: [...postgres15, ...postgresDriver] },
@@ -20,7 +20,7 @@ const contract = defineContract(
 export const connect = (options: PostgresOptionsBase & ({ url: string } | { pg: pg.Pool | pg.Client })) =>
   postgres({ contract, verifyContractSignature: false, ...options })
 
-export function open({ url, poolSize }: Place): Opened {
+export function open({ url, poolSize }: OrmOptions): OpenedOrm {
   const pool = poolSize === undefined ? undefined : new pg.Pool({ connectionString: url, max: poolSize })
   const db = connect(pool === undefined ? { url } : { pg: pool })
   return {

@@ -10,9 +10,9 @@ import { type Options, Sequelize } from 'sequelize'
 import { DataSource } from 'typeorm'
 import { mysqlStore } from '../../../dist/stores/mysql/index.js'
 import { postgresStore } from '../../../dist/stores/postgres/index.js'
-import type { Advice } from '../../stores/shared/sql/advice.js'
+import type { AdvisedSetups } from '../../stores/shared/sql/advice-cases.js'
 
-export const advice: Advice = {
+export const advice: AdvisedSetups = {
   postgres: {
     'a new pool'(connectionString) {
       const pool = new pg.Pool({ connectionString, connectionTimeoutMillis: 5_000 })

@@ -4,7 +4,7 @@ import { MikroORM as MikroMysql } from '@mikro-orm/mysql'
 import { MikroORM as MikroPostgres } from '@mikro-orm/postgresql'
 import { createNamespace } from 'cls-hooked'
 import { QueryTypes, Sequelize } from 'sequelize'
-import { loadOrms, type WritingLibraries } from '../../stores/shared/sql/opened-orm.js'
+import { type AmbientLibraries, loadOrms } from '../../stores/shared/sql/opened-orm.js'
 import { COLUMNS } from './counters.js'
 
 // These packages patch each other's classes, so all of them have to get the CommonJS build of TypeORM.
@@ -34,7 +34,7 @@ async function nestCls(db: unknown, adapter: unknown, closeDb: () => unknown) {
   }
 }
 
-export const libraries: WritingLibraries = {
+export const libraries: AmbientLibraries = {
   async 'typeorm-transactional'(url, { typeormTransactions }) {
     const library: typeof import('typeorm-transactional') = require('typeorm-transactional')
     library.initializeTransactionalContext({ storageDriver: library.StorageDriver.AUTO })

@@ -27,7 +27,12 @@ import postgres4 from 'postgres4'
 import { Sequelize, STRING } from 'sequelize'
 import { DataSource, EntitySchema } from 'typeorm'
 import { guardPrisma } from '../../../src/stores/shared/sql/prisma-guard.js'
-import { type Opened, type Openers, type Place, PRISMA_TIMEOUT_MS } from '../../stores/shared/sql/opened-orm.js'
+import {
+  type OpenedOrm,
+  type OrmOpeners,
+  type OrmOptions,
+  PRISMA_TIMEOUT_MS,
+} from '../../stores/shared/sql/opened-orm.js'
 import * as sqlite3 from './sqlite3.js'
 
 const require = createRequire(import.meta.url)
@@ -39,14 +44,14 @@ const nestedTransaction = <Work>(tx: { transaction(work: Work): Promise<unknown>
 /** Some libraries take an undefined option as a value, so the option is left out. */
 const maxOf = (poolSize: number | undefined) => (poolSize === undefined ? {} : { max: poolSize })
 
-const prisma6 = (place: Place) =>
+const prisma6 = (place: OrmOptions) =>
   prisma(place, {
     Client: place.engine === 'postgres' ? PrismaClient : require(`./node_modules/.prisma/${place.engine}`).PrismaClient,
     PrismaPg,
     PrismaMariaDb,
   })
 
-const prisma7 = (place: Place) =>
+const prisma7 = (place: OrmOptions) =>
   prisma(place, {
     Client: requirePrisma7(`./node_modules/.prisma/${place.engine === 'mysql' ? 'mysql' : 'postgresql'}`).PrismaClient,
     ...requirePrisma7(place.engine === 'mysql' ? '@prisma/adapter-mariadb' : '@prisma/adapter-pg'),
@@ -59,9 +64,9 @@ interface PrismaVersion {
 }
 
 function prisma(
-  { engine, url, poolSize, isUnguarded = engine === 'sqlite' }: Place,
+  { engine, url, poolSize, isUnguarded = engine === 'sqlite' }: OrmOptions,
   { Client, PrismaPg, PrismaMariaDb }: PrismaVersion,
-): Opened {
+): OpenedOrm {
   const { hostname: host, port, username: user, pathname } = new URL(url, 'file:')
   const adapter = {
     postgres: () => new PrismaPg({ connectionString: url, max: poolSize }),
@@ -91,7 +96,7 @@ const pgNotes = pgCore.pgTable('notes', { id: pgCore.text() })
 const mysqlNotes = mysqlCore.mysqlTable('notes', { id: mysqlCore.text() })
 const sqliteNotes = sqliteCore.sqliteTable('notes', { id: sqliteCore.text() })
 
-function drizzle({ engine, url, poolSize }: Place): Opened {
+function drizzle({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   if (engine === 'postgres') {
     const db = drizzlePg({ connection: { connectionString: url, max: poolSize } })
     return {
@@ -119,7 +124,7 @@ function drizzle({ engine, url, poolSize }: Place): Opened {
   }
 }
 
-function drizzleOnPostgresJs(client: postgres.Sql): Opened {
+function drizzleOnPostgresJs(client: postgres.Sql): OpenedOrm {
   const db = drizzlePostgresJs(client)
   return {
     db,
@@ -129,7 +134,7 @@ function drizzleOnPostgresJs(client: postgres.Sql): Opened {
   }
 }
 
-async function typeorm({ engine, url, poolSize }: Place): Promise<Opened> {
+async function typeorm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOrm> {
   const Note = new EntitySchema<{ id: string }>({ name: 'notes', columns: { id: { type: 'varchar', primary: true } } })
   const place =
     engine === 'sqlite' ? ({ type: 'better-sqlite3', database: url } as const) : { type: engine, url, poolSize }
@@ -142,7 +147,7 @@ async function typeorm({ engine, url, poolSize }: Place): Promise<Opened> {
   }
 }
 
-async function typeormQueryRunner({ url }: Place): Promise<Opened> {
+async function typeormQueryRunner({ url }: OrmOptions): Promise<OpenedOrm> {
   const db = await new DataSource({ type: 'postgres', url }).initialize()
   const runner = db.createQueryRunner()
   return {
@@ -162,7 +167,7 @@ async function typeormQueryRunner({ url }: Place): Promise<Opened> {
   }
 }
 
-function sequelize({ engine, url, poolSize }: Place): Opened {
+function sequelize({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   const db =
     engine === 'sqlite'
       ? new Sequelize({ dialect: 'sqlite', dialectModule: sqlite3, storage: url, logging: false })
@@ -176,7 +181,7 @@ function sequelize({ engine, url, poolSize }: Place): Opened {
   }
 }
 
-function kysely({ engine, url, poolSize }: Place): Opened {
+function kysely({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   const dialect = {
     postgres: () =>
       new PostgresDialect({
@@ -197,7 +202,7 @@ function kysely({ engine, url, poolSize }: Place): Opened {
   }
 }
 
-function openKnex({ engine, url, poolSize }: Place): Opened {
+function openKnex({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   const client = { postgres: 'pg', mysql: 'mysql2', sqlite: 'better-sqlite3' }[engine]
   const db = knex({
     client,
@@ -213,7 +218,7 @@ function openKnex({ engine, url, poolSize }: Place): Opened {
   }
 }
 
-async function mikroOrm({ engine, url, poolSize }: Place): Promise<Opened> {
+async function mikroOrm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOrm> {
   const Note = new MikroSchema<{ id: string }>({ name: 'notes', properties: { id: { type: 'string', primary: true } } })
   const entities = [Note]
   const db = await {
@@ -229,7 +234,7 @@ async function mikroOrm({ engine, url, poolSize }: Place): Promise<Opened> {
   }
 }
 
-export const openers: Openers = {
+export const openers: OrmOpeners = {
   Prisma: prisma6,
   'Prisma 7': prisma7,
   // Few test files use the newest majors, so these are imported on demand.

@@ -12,7 +12,7 @@ export default {
       insert into read_often select generate_series(0, 19)`),
   jobs: ['memory', 'redis'],
 
-  assertSafe({ lines }) {
+  expectSafe({ lines }) {
     expect(lines.filter(({ type, running }) => type === 'query' && running > RUNNING_MAX)).toEqual([])
     for (const job of ['memory', 'redis']) {
       const rounds = lines.filter((line) => line.job === job && line.type !== 'query')

@@ -11,7 +11,7 @@ export default {
   prepare: (pool) => pool.query('create table cached_counters (tenant text, id int, n int, primary key (tenant, id))'),
   jobs: ['counters'],
 
-  assertSafe({ lines, tenant, event, storeWasUnsafe }) {
+  expectSafe({ lines, tenant, event, storeWasUnsafe }) {
     const writes = lines.filter(({ type }) => type === 'done')
     for (const read of lines.filter(({ type }) => type === 'read')) {
       expect([read.of, typeof read.n]).toEqual([tenant, 'number'])

@@ -25,7 +25,7 @@ export default {
 
   jobs: ['backup'],
 
-  assertSafe({ lines, event, storeWasUnsafe, hasStalled }) {
+  expectSafe({ lines, event, storeWasUnsafe, hasStalled }) {
     const answers = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))
     for (const answer of answers) {
       const rival = answers.find(

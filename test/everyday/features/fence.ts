@@ -1,13 +1,13 @@
 // A fence admits no token after a higher one.
 import { expect } from 'vitest'
-import { type Feature, KILL_A_PROCESS } from '../feature.js'
+import { type Feature, PROCESS_KILL_EVENTS } from '../feature.js'
 import lock from './lock.js'
 
 export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'quorum', 'mysql', 'mongodb'].includes(store),
   jobs: ['ledger'],
 
-  assertSafe({ lines, storeWasUnsafe, event, store }) {
+  expectSafe({ lines, storeWasUnsafe, event, store }) {
     // An old snapshot of Redis has an old fence, which admits a stale write until the next holder has written.
     const types = event === 'server-restart' && store === 'redis' ? ['done'] : ['done', 'stale write']
     const writes = lines.filter(({ type, at, from }) => types.includes(type) && ![from, at].some(storeWasUnsafe))
@@ -26,7 +26,7 @@ export default {
       ...(scene.event === 'silent-connection' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
       ...(scene.event === 'silent-connection' ? ['HOLDFAST_COMMIT_OVERDUE', 'HOLDFAST_FENCE_OVERDUE'] : []),
       // MongoDB keeps the open transaction of a killed process until its time limit.
-      ...(KILL_A_PROCESS.includes(scene.event) && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
+      ...(PROCESS_KILL_EVENTS.includes(scene.event) && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
     ],
   }),
 } satisfies Feature

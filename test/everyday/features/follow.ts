@@ -17,7 +17,7 @@ export default {
 
   jobs: ['memory', 'redis'],
 
-  assertSafe({ lines, event, storeWasUnsafeBetween, hasStalled }) {
+  expectSafe({ lines, event, storeWasUnsafeBetween, hasStalled }) {
     const stale = lines.filter(
       ({ type, job, at, committedAt }) =>
         type === 'stale' &&

@@ -1,6 +1,6 @@
 // A lock has one holder at a time, and its tokens rise.
 import type { Feature } from '../feature.js'
-import { assertTurns } from '../turns.js'
+import { expectMutualExclusion } from '../turns.js'
 
 const LOST = 'HOLDFAST_LEASE_LOST'
 const FAILING = 'HOLDFAST_STORE_FAILING'
@@ -9,7 +9,7 @@ const REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
 export default {
   jobs: ['orders', 'import'],
 
-  assertSafe: (evidence) => assertTurns(evidence, ['orders']),
+  expectSafe: (evidence) => expectMutualExclusion(evidence, ['orders']),
 
   warnings({ event, store }) {
     switch (event) {

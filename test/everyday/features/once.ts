@@ -1,13 +1,13 @@
 // A payment is charged once, and every caller gets the receipt of that charge.
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
-import { STRIKE_THE_STORE } from '../turns.js'
+import { STORE_FAULT_EVENTS } from '../turns.js'
 
 export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'quorum', 'mongodb'].includes(store),
   jobs: ['payments'],
 
-  assertSafe({ lines, storeWasUnsafe, event, store }) {
+  expectSafe({ lines, storeWasUnsafe, event, store }) {
     const ofPayments = lines.filter(({ type }) => type === 'charged' || type === 'done')
     let repeated = 0
     for (const key of new Set(ofPayments.map((line) => line.key))) {
@@ -25,7 +25,7 @@ export default {
     may: [
       ...(event === 'migration' ? ['HOLDFAST_TABLES_REPAIRED'] : []),
       // A claim that is granted too late is discarded, which needs the store too.
-      ...(STRIKE_THE_STORE.includes(event) ? ['HOLDFAST_KEY_NOT_FREED'] : []),
+      ...(STORE_FAULT_EVENTS.includes(event) ? ['HOLDFAST_KEY_NOT_FREED'] : []),
     ],
   }),
 } satisfies Feature

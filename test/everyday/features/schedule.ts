@@ -1,7 +1,7 @@
 // Each scheduled time starts its job once, and no run starts early, whatever the clock of its machine says.
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
-import { storeWarnings } from '../turns.js'
+import { storeFaultWarnings } from '../turns.js'
 
 const SKIPPED = 'HOLDFAST_RUN_SKIPPED'
 const INTERRUPTED = 'HOLDFAST_RUN_INTERRUPTED'
@@ -9,7 +9,7 @@ const INTERRUPTED = 'HOLDFAST_RUN_INTERRUPTED'
 export default {
   jobs: ['report'],
 
-  assertSafe({ lines, storeWasUnsafe }) {
+  expectSafe({ lines, storeWasUnsafe }) {
     const runs = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))
     const times = runs.map(({ key, time }) => `${key} ${time}`)
     expect(times).toEqual([...new Set(times)])
@@ -19,14 +19,14 @@ export default {
   warnings(scene) {
     if (scene.event === 'hung-work')
       return { must: [SKIPPED, 'HOLDFAST_LEASE_LOST', 'HOLDFAST_WORK_OVERDUE', INTERRUPTED] }
-    const mayCutOff = scene.event === 'crash-loop' || storeWarnings(scene).length > 0
+    const mayCutOff = scene.event === 'crash-loop' || storeFaultWarnings(scene).length > 0
     return {
       must: [
         ...(scene.event === 'wrong-clock' ? ['HOLDFAST_CLOCK_SKEW'] : []),
         ...(scene.store === 'quorum' ? ['HOLDFAST_SCHEDULE_MISCONFIGURED'] : []),
       ],
       // A busy machine misses times that are a second apart.
-      may: [SKIPPED, ...storeWarnings(scene), ...(mayCutOff ? [INTERRUPTED] : [])],
+      may: [SKIPPED, ...storeFaultWarnings(scene), ...(mayCutOff ? [INTERRUPTED] : [])],
     }
   },
 } satisfies Feature

@@ -8,7 +8,7 @@ export default {
 
   runsIn: ({ store }) => ['postgres', 'redis', 'mysql', 'mongodb'].includes(store),
 
-  assertSafe({ lines, storeWasUnsafe }) {
+  expectSafe({ lines, storeWasUnsafe }) {
     const steps = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))
     for (const step of steps) {
       const together = steps.filter(({ key, from, to }) => key === step.key && from <= step.from && step.from < to)

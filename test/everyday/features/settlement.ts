@@ -9,7 +9,7 @@ export default {
   prepare: (pool) => pool.query('create table settlements (id serial, tenant text, time int8, token int8, fee text)'),
   jobs: ['settlement'],
 
-  async assertSafe({ lines, tenant, pool, storeWasUnsafe }) {
+  async expectSafe({ lines, tenant, pool, storeWasUnsafe }) {
     const stored = 'select time::float8, token::float8, fee from settlements where tenant = $1 order by id'
     const { rows } = await pool.query(stored, [tenant])
     const confirmed = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))

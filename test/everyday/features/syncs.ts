@@ -1,19 +1,19 @@
 // The entries of `scheduleEach` keep their limit. A time starts again only as a further attempt of `retryFailed`, or
 // after it was cut off. Each failed attempt is reported.
 import { expect } from 'vitest'
-import type { Feature, Line, Scene } from '../feature.js'
-import { storeWarnings } from '../turns.js'
+import type { Feature, LogLine, Scenario } from '../feature.js'
+import { storeFaultWarnings } from '../turns.js'
 import lock from './lock.js'
 import schedule from './schedule.js'
 
 const ATTEMPTS = 3
 
 /** A run whose end is not recorded counts as interrupted, and starts again. */
-const mayCutOff = (scene: Scene) => scene.event === 'crash-loop' || storeWarnings(scene).length > 0
+const mayCutOff = (scene: Scenario) => scene.event === 'crash-loop' || storeFaultWarnings(scene).length > 0
 
-const isSameAttempt = (a: Line, b: Line) => a.id === b.id && a.from === b.from
+const isSameAttempt = (a: LogLine, b: LogLine) => a.id === b.id && a.from === b.from
 
-function assertLimit(worked: readonly Line[]): void {
+function assertLimit(worked: readonly LogLine[]): void {
   for (const { from, limit } of worked) {
     const together = worked.filter((other) => other.from <= from && from < other.to)
     const all = JSON.stringify(together)
@@ -22,9 +22,9 @@ function assertLimit(worked: readonly Line[]): void {
   }
 }
 
-function assertAttempts(lines: readonly Line[]): void {
+function assertAttempts(lines: readonly LogLine[]): void {
   const starts = lines.filter(({ type }) => type === 'started')
-  const find = (type: string, start: Line) => lines.find((line) => line.type === type && isSameAttempt(line, start))
+  const find = (type: string, start: LogLine) => lines.find((line) => line.type === type && isSameAttempt(line, start))
   for (const start of starts) {
     const series = starts.filter(({ id, time }) => id === start.id && time === start.time)
     const all = JSON.stringify(series)
@@ -50,7 +50,7 @@ export default {
       create table sync_attempts (tenant text, id int, time int8, primary key (tenant, id, time))`),
   jobs: ['sync', 'retry'],
 
-  assertSafe(evidence) {
+  expectSafe(evidence) {
     const { lines, storeWasUnsafe, killed } = evidence
     assertLimit(lines.filter(({ type, from, to }) => type === 'worked' && ![from, to].some(storeWasUnsafe)))
     // A kill can cut a run off in any scene.

@@ -11,7 +11,7 @@ export default {
   prepare: (pool) => pool.query('create table counts (place serial, tenant text, key text, n int)'),
   jobs: ['save'],
 
-  async assertSafe({ lines, tenant, pool, event }) {
+  async expectSafe({ lines, tenant, pool, event }) {
     const { rows } = await pool.query('select key, n from counts where tenant = $1 order by place', [tenant])
     const saved = new Map<string, number[]>()
     for (const { key, n } of rows) saved.set(key, [...(saved.get(key) ?? []), n])

@@ -12,10 +12,10 @@ export const RELEASES: Readonly<Record<string, string>> = {
 }
 
 /** The module that opens each lease store. Every build has a copy, which imports that build. */
-export const OPENERS = 'test/everyday/application/store.mjs'
+export const STORE_MODULE_PATH = 'test/everyday/application/store.mjs'
 
 /** Returns the folder of the release. Inside it, the name `holdfast` resolves to that release. */
-export function build(commit: string): string {
+export function buildRelease(commit: string): string {
   if (spawnSync('git', ['cat-file', '-e', commit], { cwd: ROOT }).status !== 0) {
     throw new Error(`the commit ${commit} of RELEASES is missing: in a shallow clone, run git fetch --unshallow`)
   }
@@ -25,6 +25,6 @@ export function build(commit: string): string {
   execFileSync('tar', ['-xf', `${cwd}.tar`], { cwd })
   // The release's own build is slow, and could need its old tools.
   buildSync({ absWorkingDir: cwd, entryPoints: ['src/**/*.ts'], outdir: 'dist', target: 'es2022' })
-  cpSync(join(ROOT, OPENERS), join(cwd, OPENERS))
+  cpSync(join(ROOT, STORE_MODULE_PATH), join(cwd, STORE_MODULE_PATH))
   return cwd
 }

@@ -4,29 +4,29 @@ import { once } from 'node:events'
 import { expect, onTestFinished } from 'vitest'
 import { deferred } from '../../../src/core/deferred.js'
 import { waitUntil } from '../../servers/waiting.js'
-import type { Kind, Side } from './side.js'
+import type { AppInstance, StoreName } from './app-instance.js'
 
 interface Case {
   readonly title: string
-  readonly kinds: readonly Kind[]
+  readonly kinds: readonly StoreName[]
   /** The first release with the feature. */
   readonly since: string
-  run(a: Side, b: Side): Promise<void>
+  run(a: AppInstance, b: AppInstance): Promise<void>
 }
 
-const SQL_SERVERS: Kind[] = ['postgres', 'mysql']
-const DATABASES: Kind[] = [...SQL_SERVERS, 'redis', 'mongodb', 'sqlite']
-export const ALL: Kind[] = [...DATABASES, 'etcd', 'nats', 'kubernetes']
+const SQL_SERVERS: StoreName[] = ['postgres', 'mysql']
+const DATABASES: StoreName[] = [...SQL_SERVERS, 'redis', 'mongodb', 'sqlite']
+export const ALL_STORES: StoreName[] = [...DATABASES, 'etcd', 'nats', 'kubernetes']
 const RARELY = '0 3 29 2 *'
 const VALUE = { at: new Date(1e12), big: 2n ** 70n, tags: new Set(['é']), bytes: Buffer.from([0, 255]) }
 
 export const cases: Case[] = []
 
-function on(kinds: readonly Kind[], title: string, run: Case['run'], since = '1.0.0'): void {
+function on(kinds: readonly StoreName[], title: string, run: Case['run'], since = '1.0.0'): void {
   cases.push({ title, kinds, run, since })
 }
 
-on(ALL, 'a lock excludes, is adopted, and passes to its waiter', async (a, b) => {
+on(ALL_STORES, 'a lock excludes, is adopted, and passes to its waiter', async (a, b) => {
   const first = await a.leases.acquire('lock é', { meta: { by: 'a' } })
   expect(await b.leases.tryAcquire('lock é')).toBeNull()
   expect((await b.leases.inspect('lock é')).holders).toMatchObject([{ token: first.token, meta: { by: 'a' } }])
@@ -38,20 +38,26 @@ on(ALL, 'a lock excludes, is adopted, and passes to its waiter', async (a, b) =>
 })
 
 on(DATABASES, 'a semaphore counts the holders of both', async (a, b) => {
-  const take = ({ leases }: Side) => leases.tryAcquire('semaphore', { limit: 2 })
+  const take = ({ leases }: AppInstance) => leases.tryAcquire('semaphore', { limit: 2 })
   const held = [await take(a), await take(b)]
   expect([await take(a), await take(b)]).toEqual([null, null])
   for (const lease of held) expect(await lease?.release()).toMatchObject({ is: 'released' })
 })
 
 on([...DATABASES, 'etcd'], "a fence rejects the other's stale token", async (a, b) => {
-  const write = ({ leases, fenced }: Side) => leases.hold('fence', ({ grant }) => fenced(grant).then(() => grant))
+  const write = ({ leases, fenced }: AppInstance) =>
+    leases.hold('fence', ({ grant }) => fenced(grant).then(() => grant))
   const [stale] = [await write(a), await write(b)]
   await expect(a.fenced(stale)).rejects.toMatchObject({ code: 'STALE_TOKEN' })
 })
 
 /** Keeps a transaction of `a` open until a newer holder in `b` has reported its wait. */
-async function waitAtFence(a: Side, b: Side, key: 'fenced' | 'admitted', report: object = {}): Promise<void> {
+async function waitAtFence(
+  a: AppInstance,
+  b: AppInstance,
+  key: 'fenced' | 'admitted',
+  report: object = {},
+): Promise<void> {
   const grantOf = (token: number) => ({ key, token, claim: `claim ${token}`, holder: 'a test' })
   const order: string[] = []
   let waiting: Promise<unknown> | undefined
@@ -77,7 +83,7 @@ on(SQL_SERVERS, "a new holder waits for the other's admit, and recognizes an ear
 
 on(DATABASES, 'a request is in progress for the other, and is then replayed', async (a, b) => {
   const [started, finish] = [deferred(), deferred()]
-  const post = ({ api, records, holder }: Side) => {
+  const post = ({ api, records, holder }: AppInstance) => {
     const handle = api.idempotent(records, { scope: () => 'user:7', ttlMs: 600_000 })(async () => {
       started.resolve()
       if (holder === 'a') await finish.promise
@@ -102,8 +108,8 @@ on(DATABASES, 'an unknown outcome is reported by the other, and taken over', asy
   expect(await a.api.once(a.records, order, fail)).toBe(2)
 })
 
-on(ALL, "a schedule keeps its history and its pause, and serves the other's request", async (a, b) => {
-  const details = async ({ leases }: Side) => (await leases.inspect('job')).scheduleDetails
+on(ALL_STORES, "a schedule keeps its history and its pause, and serves the other's request", async (a, b) => {
+  const details = async ({ leases }: AppInstance) => (await leases.inspect('job')).scheduleDetails
   const failing = a.leases.schedule('job', RARELY, () => Promise.reject(new Error('on purpose')))
   await a.leases.runNow('job')
   const failed = await waitUntil('a fails', async () => (await details(a))?.runs.find(({ outcome }) => outcome))
@@ -118,7 +124,7 @@ on(ALL, "a schedule keeps its history and its pause, and serves the other's requ
 })
 
 // Releases up to 1.9.0 do not know the `local` field that a run in a time zone stores, and drop it when they write.
-on(ALL, "a schedule in a time zone continues after the other's run, and repeats none", async (a, b) => {
+on(ALL_STORES, "a schedule in a time zone continues after the other's run, and repeats none", async (a, b) => {
   const everySecond = { cron: '* * * * * *', timezone: 'Asia/Kolkata' }
   const times: number[] = []
   for (const { leases, store, holder, isThisVersion } of [a, b, a]) {
@@ -138,7 +144,7 @@ on(
   "a set of schedules waits for the other's permits",
   async (a, b) => {
     const [started, finish] = [[] as string[], deferred()]
-    const start = ({ api, leases, holder }: Side, ids: number[]) => {
+    const start = ({ api, leases, holder }: AppInstance, ids: number[]) => {
       const list = () => ids.map((id) => ({ id, cron: '* * * * * *' }))
       const set = api.scheduleEach(leases, 'reports', { list, limit: 2 }, () => {
         started.push(holder)
@@ -187,7 +193,7 @@ on(['redis'], 'each invalidation reaches the other, and no entry is misread', as
 })
 
 on(SQL_SERVERS, "a follower continues at the other's position, in the other's change log", async (a, b) => {
-  async function follow({ changes }: Side, cache: Side['cache']) {
+  async function follow({ changes }: AppInstance, cache: AppInstance['cache']) {
     const rows: unknown[] = []
     const follower = await cache.follow(changes(), { users: (row) => void rows.push(row) })
     onTestFinished(() => follower.close())
@@ -209,8 +215,10 @@ on(SQL_SERVERS, "a follower continues at the other's position, in the other's ch
 
 on(['postgres'], "a journal's value is saved by the other", async (a, b) => {
   const saved: unknown[] = []
-  const carts = ({ api, cache, sql }: Side, save: (tx: unknown, entries: readonly unknown[]) => Promise<unknown>) =>
-    cache.namespace('carts', { load: (_: object) => VALUE, writeBehind: api.postgresJournal(sql, { save }) })
+  const carts = (
+    { api, cache, sql }: AppInstance,
+    save: (tx: unknown, entries: readonly unknown[]) => Promise<unknown>,
+  ) => cache.namespace('carts', { load: (_: object) => VALUE, writeBehind: api.postgresJournal(sql, { save }) })
   await carts(a, () => Promise.reject(new Error('on purpose'))).set({ id: 1 }, VALUE)
   carts(b, async (_, entries) => saved.push(...entries))
   await expect.poll(() => saved).toEqual([[{ id: 1 }, VALUE]])

@@ -1,28 +1,28 @@
 // Runs each case with this version and an earlier release. Each goes first once, on fresh servers.
 import { beforeAll, describe, it } from 'vitest'
 import { ROOT } from '../../runner/projects.js'
-import { removeFolder, serverFolder } from '../../servers/folders.js'
+import { createServerFolder, removeFolder } from '../../servers/folders.js'
 import { startServers } from '../servers.js'
-import { build, RELEASES } from './builds.js'
-import { ALL, cases } from './cases.js'
-import { open, type Side } from './side.js'
+import { type AppInstance, openInstance } from './app-instance.js'
+import { buildRelease, RELEASES } from './builds.js'
+import { ALL_STORES, cases } from './cases.js'
 
 describe.each(Object.entries(RELEASES))('beside %s', (version, commit) => {
   const possible = cases.filter(({ since }) => since.localeCompare(version, 'en', { numeric: true }) <= 0)
   let old: string
   beforeAll(() => {
-    old = build(commit)
+    old = buildRelease(commit)
   })
 
-  describe.each(ALL)('on %s,', (kind) => {
+  describe.each(ALL_STORES)('on %s,', (kind) => {
     describe.each(['old', 'new'])('%s first', (first) => {
-      let a: Side
-      let b: Side
+      let a: AppInstance
+      let b: AppInstance
       beforeAll(async () => {
         const servers = await startServers({ event: 'rolling-deploy', store: kind === 'sqlite' ? 'redis' : kind })
-        const folder = serverFolder('releases')
-        a = await open(first === 'old' ? old : ROOT, 'a', kind, servers, folder)
-        b = await open(first === 'old' ? ROOT : old, 'b', kind, servers, folder)
+        const folder = createServerFolder('releases')
+        a = await openInstance(first === 'old' ? old : ROOT, 'a', kind, servers, folder)
+        b = await openInstance(first === 'old' ? ROOT : old, 'b', kind, servers, folder)
         return async () => {
           await Promise.allSettled([a.close(), b.close()])
           for (const server of new Set([servers.postgres, servers.redis, ...servers.members])) await server.stop()

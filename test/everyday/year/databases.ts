@@ -19,7 +19,7 @@ import {
 } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore, redisFence, redisRecords, redisStore } from '../../../src/stores/redis/index.js'
 import { sqliteFence, sqliteRecords, sqliteStore } from '../../../src/stores/sqlite/index.js'
-import { removeFolder, serverFolder } from '../../servers/folders.js'
+import { createServerFolder, removeFolder } from '../../servers/folders.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { MysqlServer } from '../../servers/mysql.js'
 import { PostgresServer } from '../../servers/postgres.js'
@@ -115,7 +115,7 @@ async function mysql(): Promise<Database> {
 }
 
 async function sqlite(): Promise<Database> {
-  const folder = serverFolder('sqlite')
+  const folder = createServerFolder('sqlite')
   const options = {
     path: join(folder, 'leases.db'),
     Database: await loadDriver('@photostructure/sqlite'),

@@ -1,15 +1,15 @@
 // One table over the SQL drivers and ORMs: fenced and ordinary transactions share a small pool, while the server closes
 // connections at random. The stored rows decide. Guarantee G7.
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { bundled } from '../../bundled.js'
-import { Remote } from '../../cache/remote.js'
+import { bundleProgram } from '../../bundle-program.js'
+import { RemoteProcess } from '../../cache/remote.js'
 import { SOAK } from '../../runner/soak.js'
 import { ORMS } from '../../stores/shared/sql/opened-orm.js'
 import type { ClientName } from './clients.js'
 import type { Engine } from './engines.js'
-import { judge, NO_VIOLATIONS, takenOver, type Violations } from './judge.js'
 import type { Program, Scenario } from './program.js'
-import type { Entrance } from './traffic.js'
+import type { EntryPoint } from './traffic.js'
+import { findTakenOverTransactions, findViolations, NO_VIOLATIONS, type Violations } from './violations.js'
 
 const CLIENTS = {
   postgres: {
@@ -27,26 +27,26 @@ const CLOSES = SOAK ? 100 : 60
 const TIMEOUT_MS = 600_000
 
 /** `url` logs in as the server's administrator. */
-export function sharedPoolCases(engine: Engine, url: () => string): void {
+export function defineSharedPoolTests(engine: Engine, url: () => string): void {
   const { drivers, orms } = CLIENTS[engine]
   const clients = SOAK ? [...drivers, ...orms] : drivers
-  let program: Remote<Program>
+  let program: RemoteProcess<Program>
   beforeAll(async () => {
-    program = new Remote(await bundled(new URL('program.ts', import.meta.url)), [])
+    program = new RemoteProcess(await bundleProgram(new URL('program.ts', import.meta.url)), [])
   })
   afterAll(() => program?.kill())
 
-  const play = (client: ClientName, entrance: Entrance, victims: Scenario['victims']) =>
+  const play = (client: ClientName, entrance: EntryPoint, victims: Scenario['victims']) =>
     program.call('play', { engine, url: url(), client, entrance, victims, seed: SEED, closes: CLOSES })
 
-  async function violationsOf(client: ClientName, entrance: Entrance): Promise<Violations> {
+  async function violationsOf(client: ClientName, entrance: EntryPoint): Promise<Violations> {
     const { writes, holders, neighbours } = await play(client, entrance, 'all')
     if (TEARING.includes(client))
-      return judge(
+      return findViolations(
         writes.filter(({ token }) => token > 0),
         holders,
       )
-    return judge(writes, {
+    return findViolations(writes, {
       resolved: [...holders.resolved, ...neighbours.resolved],
       thrown: [...holders.thrown, ...neighbours.thrown],
     })
@@ -76,7 +76,7 @@ export function sharedPoolCases(engine: Engine, url: () => string): void {
       async (entrance) => {
         const { writes, disconnected } = await play(client, entrance, 'holders')
         expect(disconnected).not.toEqual([])
-        expect(takenOver(writes, disconnected)).toEqual([])
+        expect(findTakenOverTransactions(writes, disconnected)).toEqual([])
       },
       TIMEOUT_MS,
     )

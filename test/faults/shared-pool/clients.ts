@@ -4,8 +4,8 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { register } from 'tsx/esm/api'
 import { detectOrm } from '../../../src/stores/shared/sql/orms.js'
-import { pgPool } from '../../stores/postgres/clients.js'
-import { loadOrms, type Openers, type OrmName } from '../../stores/shared/sql/opened-orm.js'
+import { createPgPool } from '../../stores/postgres/clients.js'
+import { loadOrms, type OrmName, type OrmOpeners } from '../../stores/shared/sql/opened-orm.js'
 import type { Prisma } from '../../stores/shared/sql/prisma.js'
 import type { Engine } from './engines.js'
 
@@ -63,7 +63,7 @@ function onPostgresJs(open: typeof postgres, url: string): Client {
 
 const DRIVERS = {
   pg(url: string): Client {
-    const pool = pgPool(url, { max: POOL_SIZE }).on('connect', (client) => client.on('error', () => {}))
+    const pool = createPgPool(url, { max: POOL_SIZE }).on('connect', (client) => client.on('error', () => {}))
     return onPool(pool, () => pool.connect())
   },
   'postgres.js 3': (url: string): Client => onPostgresJs(postgres, url),
@@ -78,7 +78,7 @@ export type ClientName = keyof typeof DRIVERS | OrmName
 
 const isDriver = (name: ClientName): name is keyof typeof DRIVERS => name in DRIVERS
 
-let orms: Promise<Openers> | undefined
+let orms: Promise<OrmOpeners> | undefined
 
 export async function openClient(name: ClientName, engine: Engine, url: string): Promise<Client> {
   if (isDriver(name)) return DRIVERS[name](url)

@@ -6,15 +6,15 @@ import { seededRandom } from '../../../src/testing/random.js'
 import { serve } from '../../cache/remote.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { type Client, type ClientName, openClient } from './clients.js'
-import { type Database, ENGINES, type Engine, inDatabase } from './engines.js'
-import type { Outcomes, Write } from './judge.js'
-import { type Choose, type Entrance, type Run, Traffic } from './traffic.js'
+import { type Database, databaseUrl, ENGINES, type Engine } from './engines.js'
+import { type EntryPoint, type RandomInt, type ScenarioState, Traffic } from './traffic.js'
+import type { Outcomes, Write } from './violations.js'
 
 export interface Scenario {
   readonly engine: Engine
   readonly url: string
   readonly client: ClientName
-  readonly entrance: Entrance
+  readonly entrance: EntryPoint
   /** Fixes the random numbers, but not the timing. */
   readonly seed: number
   /** The scenario lasts until the server has closed this many connections. */
@@ -23,7 +23,7 @@ export interface Scenario {
   readonly victims: 'all' | 'holders'
 }
 
-interface Played extends Pick<Run, 'holders' | 'neighbours' | 'disconnected'> {
+interface Played extends Pick<ScenarioState, 'holders' | 'neighbours' | 'disconnected'> {
   readonly writes: Write[]
 }
 
@@ -44,7 +44,7 @@ async function play(scenario: Scenario): Promise<Played> {
   const database = await ENGINES[engine](url, name)
   try {
     await database.records.install()
-    const run: Run = {
+    const run: ScenarioState = {
       database,
       name,
       entrance,
@@ -53,9 +53,9 @@ async function play(scenario: Scenario): Promise<Played> {
       disconnected: [],
       lastToken: 0,
       lastResource: 0,
-      newChooser: choosers(seed),
+      createRandomInt: choosers(seed),
     }
-    const userUrl = Object.assign(inDatabase(url, name), { username: name }).href
+    const userUrl = Object.assign(databaseUrl(url, name), { username: name }).href
     for (let left = closes; left > 0; ) left -= await disturb(run, await openClient(client, engine, userUrl), victims)
     // A call that resolves after this copy can be missing from the rows.
     const outcomes = structuredClone({
@@ -70,7 +70,7 @@ async function play(scenario: Scenario): Promise<Played> {
   }
 }
 
-function choosers(seed: number): () => Choose {
+function choosers(seed: number): () => RandomInt {
   const seeds = seededRandom(seed)
   return () => {
     const random = seededRandom(seeds.unit() * 2 ** 32)
@@ -79,8 +79,8 @@ function choosers(seed: number): () => Choose {
 }
 
 /** Runs traffic on a pool and closes its connections at random. Returns how many were closed. */
-async function disturb(run: Run, client: Client, victims: Scenario['victims']): Promise<number> {
-  const choose = run.newChooser()
+async function disturb(run: ScenarioState, client: Client, victims: Scenario['victims']): Promise<number> {
+  const choose = run.createRandomInt()
   const traffic = new Traffic(run, client)
   try {
     if (!(await makesProgress(run.holders, FIRST_CALLS_MS))) {
@@ -108,7 +108,10 @@ function makesProgress({ resolved }: Outcomes, withinMs: number): Promise<boolea
   return waitUntil('resolved calls', () => resolved.length >= goal, withinMs).catch(() => false)
 }
 
-async function closeConnections({ connections, kill }: Database, isChosen: () => boolean): Promise<number> {
+async function closeConnections(
+  { listConnectionIds: connections, kill }: Database,
+  isChosen: () => boolean,
+): Promise<number> {
   const chosen = (await connections()).filter(isChosen)
   // MySQL rejects the statement if the connection has closed meanwhile.
   const results = await Promise.allSettled(chosen.map(kill))

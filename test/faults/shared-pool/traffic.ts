@@ -3,21 +3,21 @@ import { EventEmitter, once } from 'node:events'
 import { systemClock } from '../../../src/core/clock.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { onceInTransaction } from '../../../src/idempotency/index.js'
-import { nestedWrite } from '../../stores/shared/sql/prisma.js'
+import { runNestedWrite } from '../../stores/shared/sql/prisma.js'
 import type { Client, Work } from './clients.js'
 import type { Database } from './engines.js'
-import type { Outcomes } from './judge.js'
+import type { Outcomes } from './violations.js'
 
-export type Entrance = 'fence.transaction' | 'admit' | 'onceInTransaction' | 'no fence'
+export type EntryPoint = 'fence.transaction' | 'admit' | 'onceInTransaction' | 'no fence'
 
 /** Returns a random whole number below `limit`. */
-export type Choose = (limit: number) => number
+export type RandomInt = (limit: number) => number
 
 /** The state of a scenario, which outlasts its pools. */
-export interface Run {
+export interface ScenarioState {
   readonly database: Database
   readonly name: string
-  readonly entrance: Entrance
+  readonly entrance: EntryPoint
   readonly holders: Outcomes
   readonly neighbours: Outcomes
   /** The tokens of the holders whose connections `disconnectHolders` has closed. */
@@ -25,7 +25,7 @@ export interface Run {
   lastToken: number
   lastResource: number
   /** Each loop gets its own generator, so that it does not take the numbers of another. */
-  newChooser(): Choose
+  createRandomInt(): RandomInt
 }
 
 const HOLDERS = 4
@@ -37,12 +37,12 @@ const PAUSE_MAX_MS = 15
 const AWAITED_WRITES_MAX = 24
 
 /** Varies the order of statements. No verdict depends on its length. */
-const pause = (choose: Choose): Promise<void> => sleep(systemClock, choose(PAUSE_MAX_MS))
+const pause = (choose: RandomInt): Promise<void> => sleep(systemClock, choose(PAUSE_MAX_MS))
 
 export class Traffic {
   /** Explains why the holders make no progress. */
   lastError: unknown
-  readonly #run: Run
+  readonly #run: ScenarioState
   readonly #client: Client
   readonly #firstResource: number
   readonly #holders = new EventEmitter().setMaxListeners(0)
@@ -52,7 +52,7 @@ export class Traffic {
   /** How long the latest resolved holder took. Prisma's timeouts are shorter, on a machine of any speed. */
   #lastCallMs = 0
 
-  constructor(run: Run, client: Client) {
+  constructor(run: ScenarioState, client: Client) {
     this.#run = run
     this.#client = client
     // A transaction that hangs in the previous pool can still lock that pool's resources.
@@ -75,8 +75,8 @@ export class Traffic {
     return count
   }
 
-  async #repeat(transaction: (choose: Choose) => Promise<void>): Promise<void> {
-    const choose = this.#run.newChooser()
+  async #repeat(transaction: (choose: RandomInt) => Promise<void>): Promise<void> {
+    const choose = this.#run.createRandomInt()
     while (!this.#isStopped) {
       await transaction(choose).catch((error: unknown) => {
         this.lastError = error
@@ -85,7 +85,7 @@ export class Traffic {
     }
   }
 
-  async #holder(choose: Choose): Promise<void> {
+  async #holder(choose: RandomInt): Promise<void> {
     const outcomes = this.#run.holders
     const token = ++this.#run.lastToken
     const resource = this.#firstResource + choose(RESOURCES)
@@ -100,7 +100,7 @@ export class Traffic {
     await pause(choose) // A newer token can overtake this one.
     const startMs = performance.now()
     await this.#enter(choose, resource, token, async (tx) => {
-      if (isNested) await nestedWrite(tx, token, resource)
+      if (isNested) await runNestedWrite(tx, token, resource)
       else {
         await write(tx, 1)
         await (usesSavepoint ? this.#savepoint(tx, (inner) => write(inner, 2)) : write(tx, 2))
@@ -114,7 +114,7 @@ export class Traffic {
     this.#lastCallMs = performance.now() - startMs
   }
 
-  #enter(choose: Choose, resource: number, token: number, work: Work): Promise<unknown> {
+  #enter(choose: RandomInt, resource: number, token: number, work: Work): Promise<unknown> {
     const { fence, records } = this.#run.database
     const { pool } = this.#client
     const transaction = (use: Work) =>
@@ -135,14 +135,14 @@ export class Traffic {
     }
   }
 
-  #transaction(choose: Choose, work: Work): Promise<unknown> {
+  #transaction(choose: RandomInt, work: Work): Promise<unknown> {
     const { prisma, transaction } = this.#client
     if (prisma === undefined || choose(2) === 0) return transaction(work)
     return prisma.$transaction(work, { timeout: 1 + choose(this.#lastCallMs) })
   }
 
   /** A holder awaits something else in its transaction first, and can lose its connection meanwhile. */
-  async #beforeCheck(choose: Choose, tx: never, token: number): Promise<void> {
+  async #beforeCheck(choose: RandomInt, tx: never, token: number): Promise<void> {
     if (this.#holdersToDisconnect > 0) {
       this.#holdersToDisconnect--
       const [{ pid }] = (await this.#client.run(tx, 'select pg_backend_pid() as pid')) as [{ pid: number }]
@@ -159,7 +159,7 @@ export class Traffic {
   }
 
   /** Stays idle in its transaction, as during an HTTP call, and then ends in one of several ways. */
-  async #neighbour(choose: Choose): Promise<void> {
+  async #neighbour(choose: RandomInt): Promise<void> {
     const awaitedWrites = 1 + choose(AWAITED_WRITES_MAX)
     const writes: Work = (tx) => this.#insert(tx, '0, 0, 0')
     const waits: Work = (tx) => writes(tx).then(() => this.#awaitWrites(awaitedWrites))

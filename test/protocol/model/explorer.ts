@@ -11,7 +11,7 @@ export interface Model<State> {
   check(state: State, broken: (rule: string, why: string) => void): void
 }
 
-export interface Explored {
+export interface ExplorationResult {
   readonly states: number
   readonly steps: number
   /** How many steps the farthest state is away from the start. */
@@ -32,7 +32,7 @@ interface Node<State> {
 export function explore<State>(
   model: Model<State>,
   { statesMax = 2_000_000, until = [] as readonly string[] } = {},
-): Explored {
+): ExplorationResult {
   const seen = new Set<string>()
   const queue: Node<State>[] = []
   const broken = new Map<string, { why: string; way: string[] }>()

@@ -11,11 +11,11 @@ const RETENTION = 500
 
 export const rules: protocol.StoreRules = { nextToken: protocol.counterToken, endedRetentionMs: RETENTION }
 
-export const unknown: KeyState = protocol.emptyKeyState()
+export const EMPTY_KEY_STATE: KeyState = protocol.emptyKeyState()
 
 /** One tick passes. */
 export function tick(state: KeyState): KeyState {
-  return plain({
+  return normalizeKeyState({
     ...state,
     expiresMs: state.expiresMs - 1,
     reservedUntilMs: state.reservedUntilMs - 1,
@@ -27,7 +27,7 @@ export function tick(state: KeyState): KeyState {
 }
 
 /** Clears the fields that no decision depends on: past times, counts and labels. */
-export function plain(state: KeyState): KeyState {
+export function normalizeKeyState(state: KeyState): KeyState {
   const past = (instant: number) => Math.max(instant, NOW)
   return {
     ...state,
@@ -53,9 +53,9 @@ export function plain(state: KeyState): KeyState {
 }
 
 /** The ticks until the lease expires. */
-export const left = (state: KeyState): number => (protocol.isHeld(state, NOW) ? state.expiresMs - NOW : 0)
+export const remainingTicks = (state: KeyState): number => (protocol.isHeld(state, NOW) ? state.expiresMs - NOW : 0)
 
-export const textOf = (state: KeyState): string =>
+export const serializeKeyState = (state: KeyState): string =>
   `${state.token},${state.claim},${state.expiresMs},${state.revoked ? 'r' : ''},${state.lastEnded},` +
   `${state.ended.map(({ claim }) => claim).join('.')},${state.reservedUntilMs},` +
   state.queue.map(({ claim, freshUntilMs, pollMs }) => `${claim}-${freshUntilMs}-${pollMs}`).join('.')

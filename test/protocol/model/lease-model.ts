@@ -5,22 +5,30 @@ import { admits } from '../../../src/fence/fence.js'
 import * as protocol from '../../../src/protocol/protocol.js'
 import type { Model } from './explorer.js'
 import type { Guard, Rule, Scope } from './guards.js'
-import { type KeyState, left, NOW, plain, rules as ruled, tick, unknown } from './key-store.js'
+import {
+  EMPTY_KEY_STATE,
+  type KeyState,
+  NOW,
+  normalizeKeyState,
+  remainingTicks,
+  rules as ruled,
+  tick,
+} from './key-store.js'
 import {
   type Client,
-  copy,
-  end,
+  clientName,
+  cloneClientForUpdate,
+  copyState,
+  idleClientFields,
   isRequest,
-  keyOf,
   type Message,
-  nameOf,
-  nothing,
-  own,
+  markClaimEnded,
   type State,
   send,
+  serializeState,
 } from './lease-state.js'
 
-export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<State> {
+export function createLeaseModel(scope: Scope, off: readonly Guard[] = []): Model<State> {
   const on = (guard: Guard) => off.length === 0 || !off.includes(guard)
   const margin = on('margin') ? scope.margin : 0
   const useful = scope.ttl - margin
@@ -30,11 +38,11 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
   const counts = (scope.prunings ?? 0) > 0 || hasLocalHandovers || scope.clients.some(({ writes = 0 }) => writes > 0)
 
   const start: State = {
-    store: unknown,
+    store: EMPTY_KEY_STATE,
     net: [],
     clients: scope.clients.map(
       ({ asks, repeats = 0, renewals = 0, handovers = 0, localHandovers = 0, writes = 0 }) => ({
-        ...nothing(),
+        ...idleClientFields(),
         text: '',
         lost: [],
         checked: 0,
@@ -50,11 +58,11 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
         },
       }),
     ),
-    biggest: 0,
+    highestToken: 0,
     ended: [],
-    excused: '',
+    claimLeftToExpire: '',
     fence: undefined,
-    written: 0,
+    highestWrittenToken: 0,
     duplicates: scope.duplicates ?? 0,
     revocations: scope.revocations ?? 0,
     prunings: scope.prunings ?? 0,
@@ -62,11 +70,11 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
 
   return {
     start,
-    key: keyOf,
+    key: serializeState,
     check,
     next(state, to, broken) {
       const step = (what: string, change: (next: State) => void) => {
-        const next = copy(state)
+        const next = copyState(state)
         change(next)
         forget(next)
         to(what, next)
@@ -87,7 +95,7 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
       })
       operatorSteps(state, step)
       for (const slow of subsets(state.clients)) {
-        step(slow.length === 0 ? 'a tick' : `a tick, missed by ${slow.map(nameOf).join(' and ')}`, (next) =>
+        step(slow.length === 0 ? 'a tick' : `a tick, missed by ${slow.map(clientName).join(' and ')}`, (next) =>
           pass(next, slow),
         )
       }
@@ -102,7 +110,7 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
     broken: (rule: Rule, why: string) => void,
   ): void {
     const act = (what: string, change: (self: Client, next: State) => void) =>
-      step(`${nameOf(i)} ${what}`, (next) => change(own(next, i), next))
+      step(`${clientName(i)} ${what}`, (next) => change(cloneClientForUpdate(next, i), next))
     const { may } = client
     if (client.is === 'idle' && may.ask > 0)
       act('asks', (self, next) => {
@@ -120,7 +128,7 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
     if (client.is === 'held' && client.deadline > 0 && client.before !== '')
       act(`releases ${client.claim} before the store has answered`, (self, next) => {
         withdrawAll(next, i, self)
-        Object.assign(self, nothing())
+        Object.assign(self, idleClientFields())
       })
     else if (client.is === 'held' && client.deadline > 0) {
       act(`releases ${client.claim}`, (self, next) => {
@@ -156,7 +164,7 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
     if (client.is === 'releasing')
       act(`stops waiting for the release of ${client.claim}`, (self, next) => {
         withdraw(next, i, self.claim)
-        Object.assign(self, nothing())
+        Object.assign(self, idleClientFields())
       })
     client.lost.forEach((lost, place) => {
       if (lost.expiry === 0) {
@@ -190,26 +198,31 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
       return
     }
     const writes = checked < 0 || admitted
-    if (writes && token < state.written)
-      broken('fence', `a write with token ${token} came after one with ${state.written}`)
+    if (writes && token < state.highestWrittenToken)
+      broken('fence', `a write with token ${token} came after one with ${state.highestWrittenToken}`)
     act(`writes with token ${token}`, (self, next) => {
       self.checked = 0
       if (!writes) return
-      next.written = Math.max(next.written, token)
+      next.highestWrittenToken = Math.max(next.highestWrittenToken, token)
       if (state.fence === undefined || token > state.fence.token) next.fence = request
     })
   }
 
   function operatorSteps(state: State, step: (what: string, change: (next: State) => void) => void): void {
-    if (state.revocations > 0 && left(state.store) > 0)
+    if (state.revocations > 0 && remainingTicks(state.store) > 0)
       step(`an operator revokes ${state.store.claim}`, (next) => {
         next.revocations--
         const { claim } = next.store
-        next.store = plain(protocol.revoke(next.store, !on('revokeLetsRun'), NOW, rules).state)
-        if (!on('revokeLetsRun')) end(next, claim)
+        next.store = normalizeKeyState(protocol.revoke(next.store, !on('revokeLetsRun'), NOW, rules).state)
+        if (!on('revokeLetsRun')) markClaimEnded(next, claim)
       })
     const underWay = state.net.some(isRequest)
-    if (state.prunings > 0 && state.store.token > 0 && left(state.store) === 0 && !(on('pruningWaits') && underWay))
+    if (
+      state.prunings > 0 &&
+      state.store.token > 0 &&
+      remainingTicks(state.store) === 0 &&
+      !(on('pruningWaits') && underWay)
+    )
       step('the store forgets the record', (next) => {
         next.prunings--
         next.store = protocol.emptyKeyState(on('tokensOutlivePruning') ? next.store.token : 0)
@@ -219,9 +232,9 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
   // The steps of a client.
 
   function ask(next: State, self: Client, i: number, replaces: string): void {
-    Object.assign(self, nothing())
+    Object.assign(self, idleClientFields())
     self.is = 'asking'
-    self.claim = `${nameOf(i).toLowerCase()}${++self.claims}`
+    self.claim = `${clientName(i).toLowerCase()}${++self.claims}`
     self.replaces = replaces
     attempt(next, self, i)
   }
@@ -237,8 +250,8 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
   function handOverLocally(next: State, self: Client, i: number): void {
     const { claim: before, token, deadline, expiry } = self
     const rest = on('handoverKeepsDeadline') ? { deadline, expiry } : { deadline: useful, expiry: scope.ttl }
-    const claim = `${nameOf(i).toLowerCase()}${++self.claims}`
-    Object.assign(self, nothing(), {
+    const claim = `${clientName(i).toLowerCase()}${++self.claims}`
+    Object.assign(self, idleClientFields(), {
       is: 'held',
       claim,
       before,
@@ -247,24 +260,24 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
       renewals: 1,
       renews: [useful],
     })
-    next.biggest = Math.max(next.biggest, self.token)
+    next.highestToken = Math.max(next.highestToken, self.token)
     send(next, { kind: 'renew', to: i, claim, n: 1, replaces: before, token: self.token })
   }
 
   function giveUp(next: State, self: Client, i: number): void {
     if (on('withdrawGivenUp') && (self.acquires > 0 || self.known)) withdraw(next, i, self.claim)
     if (self.replaces !== '' && on('withdrawPredecessor')) withdraw(next, i, self.replaces)
-    Object.assign(self, nothing())
+    Object.assign(self, idleClientFields())
   }
 
   /** Ends a lost lease. Its claim has to be withdrawn if a request is still unanswered. */
   function lose(next: State, self: Client, i: number, guarded: boolean): void {
     const { claim, before, expiry, acquires, renewals } = self
     const open = acquires > 0 || renewals > 0
-    if (!open && (next.store.claim === claim || next.store.claim === before)) next.excused = next.store.claim
+    if (!open && (next.store.claim === claim || next.store.claim === before)) next.claimLeftToExpire = next.store.claim
     if (open && guarded && !on('windDown')) withdrawAll(next, i, self)
     self.lost.push({ claim, before, expiry, acquires, renewals, withdraw: open && guarded })
-    Object.assign(self, nothing())
+    Object.assign(self, idleClientFields())
   }
 
   function withdraw(next: State, i: number, claim: string): void {
@@ -290,52 +303,54 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
         return
       }
       case 'renew': {
-        const revives = !on('expiryIsFinal') && before.claim === claim && !before.revoked && left(before) === 0
+        const revives =
+          !on('expiryIsFinal') && before.claim === claim && !before.revoked && remainingTicks(before) === 0
         const { state, answer } = protocol.renew(
           revives ? { ...before, expiresMs: NOW + 1 } : before,
           { claim, ttlMs: scope.ttl, ...(replaces === '' ? {} : { succeeds: { claim: replaces, token: given } }) },
           NOW,
         )
-        if (replaces !== '' && before.claim === replaces && state.claim === claim) end(next, replaces)
+        if (replaces !== '' && before.claim === replaces && state.claim === claim) markClaimEnded(next, replaces)
         setStore(next, state)
-        if (answer.is === 'renewed' && left(before) === 0) broken('revived', `${claim} was renewed after its expiry`)
+        if (answer.is === 'renewed' && remainingTicks(before) === 0)
+          broken('revived', `${claim} was renewed after its expiry`)
         reply(answer.is === 'renewed' ? 'renewed' : 'lost')
         return
       }
       case 'release': {
         const { state, answer } = protocol.release(before, claim, NOW)
         setStore(next, state)
-        if (answer.is === 'released' && n === 1) end(next, claim) // else its withdrawal is to come
+        if (answer.is === 'released' && n === 1) markClaimEnded(next, claim) // else its withdrawal is to come
         reply('released')
         return
       }
       case 'withdraw':
         setStore(next, protocol.withdraw(before, claim, NOW, rules).state)
-        end(next, claim)
+        markClaimEnded(next, claim)
         return
       default:
-        receive(next, own(next, to), message)
+        receive(next, cloneClientForUpdate(next, to), message)
     }
   }
 
   function storeAcquires(next: State, claim: string, replaces: string): { is: string; token: number } {
     const before = next.store
     const request = { key: 'k', claim, holder: '', ttlMs: scope.ttl }
-    const expired = before.claim === claim && claim !== '' && left(before) === 0
+    const expired = before.claim === claim && claim !== '' && remainingTicks(before) === 0
     if (expired && !on('expiredGetsNewToken') && before.lastEnded !== claim) {
       setStore(next, { ...before, expiresMs: NOW + scope.ttl })
       return { is: 'granted', token: before.token }
     }
     const ends = replaces !== ''
     const { state, answer } = protocol.acquire(before, ends ? { ...request, replaces } : request, NOW, rules)
-    if (ends && before.claim === replaces) end(next, replaces)
-    const repeated = before.claim === claim && left(before) > 0 && state.claim === claim
+    if (ends && before.claim === replaces) markClaimEnded(next, replaces)
+    const repeated = before.claim === claim && remainingTicks(before) > 0 && state.claim === claim
     setStore(next, repeated && !on('repeatExtends') ? { ...state, expiresMs: before.expiresMs } : state)
     return answer
   }
 
   function setStore(next: State, state: KeyState): void {
-    next.store = plain({
+    next.store = normalizeKeyState({
       ...state,
       ended: on('rememberWithdrawn') ? state.ended : [],
       lastEnded: on('rememberReleased') ? state.lastEnded : '',
@@ -349,14 +364,14 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
     token: number,
     broken: (rule: Rule, why: string) => void,
   ): void {
-    const again = before.claim === claim && left(before) > 0
+    const again = before.claim === claim && remainingTicks(before) > 0
     if (!again) {
       if (before.claim === claim && token === before.token)
         broken('revived', `${claim} was granted its old token after its expiry`)
-      else if (token <= next.biggest) broken('token', `${claim} was granted ${token} after ${next.biggest}`)
+      else if (token <= next.highestToken) broken('token', `${claim} was granted ${token} after ${next.highestToken}`)
       if (next.ended.includes(claim)) broken('ended holds again', `${claim} was granted after its end`)
     }
-    next.biggest = Math.max(next.biggest, token)
+    next.highestToken = Math.max(next.highestToken, token)
   }
 
   /** A reply reaches a client. */
@@ -374,7 +389,7 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
       if (self.is === 'asking') receiveAcquireReply(next, self, to, kind === 'granted', n, token)
     } else if (kind === 'released' && self.is === 'releasing') {
       if (self.acquires > 0 || (self.known && on('releaseChecksFirst'))) withdraw(next, to, claim)
-      Object.assign(self, nothing())
+      Object.assign(self, idleClientFields())
     } else if (kind === 'lost' && self.is === 'held') {
       self.renewals--
       lose(next, self, to, on('withdrawReportedLost'))
@@ -407,13 +422,20 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
       return
     }
     const { claim, acquires } = self
-    Object.assign(self, nothing(), { is: 'held', claim, acquires, deadline: sent, expiry: sent + margin, token })
+    Object.assign(self, idleClientFields(), {
+      is: 'held',
+      claim,
+      acquires,
+      deadline: sent,
+      expiry: sent + margin,
+      token,
+    })
   }
 
   function pass(next: State, slow: readonly number[]): void {
     next.store = tick(next.store)
     next.clients.forEach((_, i) => {
-      const client = own(next, i)
+      const client = cloneClientForUpdate(next, i)
       client.steady = Math.max(0, client.steady - 1)
       if (slow.includes(i)) {
         client.steady = scope.ttl
@@ -454,8 +476,8 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
         clients.some(({ replaces, before }) => replaces === claim || before === claim) ||
         clients.some((client) => cares(client, claim)))
     next.ended = next.ended.filter(named)
-    if (next.excused !== store.claim) next.excused = ''
-    const keep = left(store) > 0 || named(store.claim)
+    if (next.claimLeftToExpire !== store.claim) next.claimLeftToExpire = ''
+    const keep = remainingTicks(store) > 0 || named(store.claim)
     next.store = {
       ...store,
       token: counts ? store.token : 0,
@@ -464,11 +486,14 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
       lastEnded: named(store.lastEnded) ? store.lastEnded : '',
       ended: store.ended.length === 0 ? store.ended : store.ended.filter(({ claim }) => named(claim)),
     }
-    if (!counts) next.biggest = 0
+    if (!counts) next.highestToken = 0
   }
 
-  function check({ store, net, clients, excused }: State, broken: (rule: Rule, why: string) => void): void {
-    const holds = left(store) > 0
+  function check(
+    { store, net, clients, claimLeftToExpire: excused }: State,
+    broken: (rule: Rule, why: string) => void,
+  ): void {
+    const holds = remainingTicks(store) > 0
     const holders = clients.filter(({ is, deadline }) => is === 'held' && deadline > 0)
     if (holders.length > 1) broken('two holders', holders.map(({ claim }) => claim).join(' and '))
     for (const { claim, before } of holders)

@@ -1,5 +1,5 @@
 // The state of the lease model, and functions that copy and compare it.
-import { type KeyState, textOf } from './key-store.js'
+import { type KeyState, serializeKeyState } from './key-store.js'
 
 export interface Message {
   readonly kind: 'acquire' | 'renew' | 'release' | 'withdraw' | 'granted' | 'refused' | 'renewed' | 'lost' | 'released'
@@ -16,7 +16,7 @@ export const isRequest = ({ kind }: Pick<Message, 'kind'>) =>
   kind === 'acquire' || kind === 'renew' || kind === 'release' || kind === 'withdraw'
 
 /** A lost lease: its work may be winding down, its claim may have to be withdrawn. */
-export interface Lost {
+export interface LostLease {
   claim: string
   /** The previous claim of a local handover that the store never confirmed. */
   before: string
@@ -44,7 +44,7 @@ export interface Client {
   deadline: number
   expiry: number
   token: number
-  lost: Lost[]
+  lost: LostLease[]
   /** The token with which it is about to write; negative once it has read the fence. */
   checked: number
   claims: number
@@ -59,18 +59,18 @@ export interface State {
   net: Message[]
   clients: Client[]
   /** The biggest token granted, and claims whose end the store has processed. */
-  biggest: number
+  highestToken: number
   ended: string[]
   /** The last claim that was lost with all its requests answered. It may simply expire, and is not an orphan. */
-  excused: string
+  claimLeftToExpire: string
   fence: { token: number; claim: string } | undefined
-  written: number
+  highestWrittenToken: number
   duplicates: number
   revocations: number
   prunings: number
 }
 
-export const nothing = () => ({
+export const idleClientFields = () => ({
   is: 'idle' as Client['is'],
   claim: '',
   attempt: 0,
@@ -86,7 +86,7 @@ export const nothing = () => ({
   token: 0,
 })
 
-export const nameOf = (i: number) => 'ABC'[i] ?? '?'
+export const clientName = (i: number) => 'ABC'[i] ?? '?'
 
 export function send(next: State, { kind, to, claim, n = 0, replaces = '', token = 0 }: Sent): void {
   const text = `${kind} ${claim}${n > 1 ? ` (${n})` : ''}${replaces && ` for ${replaces}`}${token > 0 ? ` with ${token}` : ''}`
@@ -95,15 +95,15 @@ export function send(next: State, { kind, to, claim, n = 0, replaces = '', token
 type Sent = Pick<Message, 'kind' | 'to' | 'claim'> & Partial<Message>
 
 /** The store has processed the end of a claim. */
-export function end(next: State, claim: string): void {
+export function markClaimEnded(next: State, claim: string): void {
   if (!next.ended.includes(claim)) next.ended = [...next.ended, claim].sort()
 }
 
 /** A copy, whose clients are still the old ones. */
-export const copy = (state: State): State => ({ ...state, net: [...state.net], clients: [...state.clients] })
+export const copyState = (state: State): State => ({ ...state, net: [...state.net], clients: [...state.clients] })
 
 /** A client that may be changed. */
-export function own(next: State, i: number): Client {
+export function cloneClientForUpdate(next: State, i: number): Client {
   const client = next.clients[i]
   if (client === undefined) throw new Error('no such client')
   const mine = {
@@ -130,10 +130,19 @@ function textOfClient(client: Client): string {
   return text
 }
 
-export function keyOf(state: State): string {
-  let text = textOf(state.store)
+export function serializeState(state: State): string {
+  let text = serializeKeyState(state.store)
   for (const message of state.net.map((one) => one.text).sort()) text += `;${message}`
   for (const client of state.clients) text += textOfClient(client)
-  const { biggest, ended, excused, fence, written, duplicates, revocations, prunings } = state
+  const {
+    highestToken: biggest,
+    ended,
+    claimLeftToExpire: excused,
+    fence,
+    highestWrittenToken: written,
+    duplicates,
+    revocations,
+    prunings,
+  } = state
   return `${text}|${biggest},${ended.join('.')},${excused},${fence?.token},${written},${duplicates},${revocations},${prunings}`
 }

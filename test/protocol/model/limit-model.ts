@@ -4,7 +4,7 @@
 import { waitersWithRoom } from '../../../src/protocol/limit.js'
 import * as protocol from '../../../src/protocol/protocol.js'
 import { explore, type Model } from './explorer.js'
-import { NOW, rules, unknown } from './key-store.js'
+import { EMPTY_KEY_STATE, NOW, rules } from './key-store.js'
 
 /** Deliberate departures from the rule, to show that the model finds their consequences. */
 export type Fault =
@@ -155,7 +155,7 @@ export class LimitModel implements Model<State> {
     const blocking = this.#fault === 'admits only the first waiter' ? { limit: 1 } : {}
     const exclusive = leases.find(({ limit }) => limit === 1)
     return {
-      ...unknown,
+      ...EMPTY_KEY_STATE,
       claim: exclusive?.claim ?? '',
       expiresMs: exclusive?.expiresMs ?? 0,
       shared: exclusive === undefined ? leases : [],

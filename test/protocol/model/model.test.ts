@@ -1,14 +1,14 @@
 // Checks the protocol exhaustively for a few clients. With all guards on, no violation is reachable. With any one guard
 // off, a violation is.
 import { afterAll, describe, expect, it } from 'vitest'
-import { type Explored, explore } from './explorer.js'
+import { type ExplorationResult, explore } from './explorer.js'
 import { GUARDS, type Guard, type Rule, type Scope } from './guards.js'
-import { leaseModel } from './lease-model.js'
-import { type QueueGuards, type QueueRule, type QueueScope, queueModel } from './queue-model.js'
+import { createLeaseModel } from './lease-model.js'
+import { createQueueModel, type QueueGuards, type QueueRule, type QueueScope } from './queue-model.js'
 
 let states = 0
 let steps = 0
-const counted = (explored: Explored): Explored => {
+const counted = (explored: ExplorationResult): ExplorationResult => {
   states += explored.states
   steps += explored.steps
   return explored
@@ -16,16 +16,16 @@ const counted = (explored: Explored): Explored => {
 afterAll(() => console.log(`model check: ${states} states, ${steps} steps`))
 
 /** The results with all guards on, so that each scope is explored once. */
-const sound = new Map<string, Explored>()
-function whole(scope: Scope): Explored {
+const sound = new Map<string, ExplorationResult>()
+function whole(scope: Scope): ExplorationResult {
   const key = JSON.stringify(scope)
-  const known = sound.get(key) ?? counted(explore(leaseModel(scope)))
+  const known = sound.get(key) ?? counted(explore(createLeaseModel(scope)))
   sound.set(key, known)
   return known
 }
 
 /** The counterexamples as text. */
-const ways = ({ broken }: Explored) =>
+const ways = ({ broken }: ExplorationResult) =>
   [...broken].map(([rule, { why, way }]) => [`${rule}: ${why}`, ...way].join('\n  '))
 
 const once = { asks: 1 }
@@ -59,7 +59,7 @@ describe('leases', () => {
 
   it('duplicated requests can leave an orphaned lease, but never cause two holders', () => {
     const { broken } = counted(
-      explore(leaseModel({ ...exact, clients: [{ asks: 1, renewals: 1 }, once], duplicates: 1 })),
+      explore(createLeaseModel({ ...exact, clients: [{ asks: 1, renewals: 1 }, once], duplicates: 1 })),
     )
     expect([...broken.keys()].sort()).toEqual(['ended holds again', 'orphaned lease'])
   })
@@ -93,7 +93,7 @@ describe('leases', () => {
     it(`control: without "${GUARDS[guard]}" the rule "${breaks}" breaks`, () => {
       const rule = [breaks]
       expect([...whole(scope).broken.keys()]).not.toContain(breaks)
-      expect([...counted(explore(leaseModel(scope, [guard]), { until: rule })).broken.keys()]).toContain(breaks)
+      expect([...counted(explore(createLeaseModel(scope, [guard]), { until: rule })).broken.keys()]).toContain(breaks)
     })
 })
 
@@ -104,7 +104,7 @@ describe('the fair queue', () => {
 
   for (const [name, scope] of Object.entries({ three, four, slow, deadly: { ...three, deaths: 2, giveUps: 0 } }))
     it(`${name}: first come first served, no turn lost, a dead head costs its reservation, no claim is queued twice`, () => {
-      expect(ways(counted(explore(queueModel(scope))))).toEqual([])
+      expect(ways(counted(explore(createQueueModel(scope))))).toEqual([])
     })
 
   const controls: [what: string, scope: QueueScope, guards: QueueGuards, breaks: QueueRule][] = [
@@ -116,6 +116,8 @@ describe('the fair queue', () => {
   ]
   for (const [what, scope, guards, breaks] of controls)
     it(`control: without "${what}" the rule "${breaks}" breaks`, () => {
-      expect([...counted(explore(queueModel(scope, guards), { until: [breaks] })).broken.keys()]).toContain(breaks)
+      expect([...counted(explore(createQueueModel(scope, guards), { until: [breaks] })).broken.keys()]).toContain(
+        breaks,
+      )
     })
 })

@@ -3,7 +3,16 @@
 // delays the others for a bounded time.
 import * as protocol from '../../../src/protocol/protocol.js'
 import type { Model } from './explorer.js'
-import { type KeyState, left, NOW, plain, rules, textOf, tick, unknown } from './key-store.js'
+import {
+  EMPTY_KEY_STATE,
+  type KeyState,
+  NOW,
+  normalizeKeyState,
+  remainingTicks,
+  rules,
+  serializeKeyState,
+  tick,
+} from './key-store.js'
 
 export interface QueueScope {
   readonly waiters: number
@@ -47,7 +56,7 @@ export interface QueueGuards {
   readonly turnIsKept?: boolean
 }
 
-export function queueModel(
+export function createQueueModel(
   scope: QueueScope,
   { reservationEnds = true, joinsOnce = true, inOrder = true, turnIsKept = true }: QueueGuards = {},
 ): Model<State> {
@@ -56,7 +65,7 @@ export function queueModel(
   const idleMax = scope.poll + 2 * scope.asksAfter
 
   const start: State = {
-    store: unknown,
+    store: EMPTY_KEY_STATE,
     waiters: claims.map(() => ({ is: 'away', silent: 0 })),
     line: [],
     deaths: scope.deaths,
@@ -67,13 +76,13 @@ export function queueModel(
   return {
     start,
     key: ({ store, waiters, line, deaths, giveUps, idle }) =>
-      `${textOf(store)}|${waiters.map(({ is, silent }) => `${is}${silent}`)}|${line}|${deaths},${giveUps},${idle}`,
+      `${serializeKeyState(store)}|${waiters.map(({ is, silent }) => `${is}${silent}`)}|${line}|${deaths},${giveUps},${idle}`,
 
     next(state, to, broken) {
       const step = (what: string, change: (next: State) => void) => {
         const next: State = { ...state, waiters: state.waiters.map((waiter) => ({ ...waiter })), line: [...state.line] }
         change(next)
-        next.store = plain({ ...next.store, token: 0, lastEnded: '' })
+        next.store = normalizeKeyState({ ...next.store, token: 0, lastEnded: '' })
         to(what, next)
       }
       state.waiters.forEach((waiter, i) => {
@@ -105,7 +114,7 @@ export function queueModel(
         if (!reservationEnds && next.store.reservedUntilMs === NOW)
           next.store = { ...next.store, reservedUntilMs: NOW + 1 }
         for (const waiter of next.waiters) if (waiter.is === 'waiting') waiter.silent++
-        next.idle = left(next.store) === 0 && next.line.length > 0 ? next.idle + 1 : 0
+        next.idle = remainingTicks(next.store) === 0 && next.line.length > 0 ? next.idle + 1 : 0
       })
     },
 
@@ -120,7 +129,7 @@ export function queueModel(
     const claim = claims[i] ?? ''
     const before = next.store
     const request = { key: 'k', claim, holder: '', ttlMs: scope.ttl, queue: { pollMs: scope.poll } }
-    const asked = turnIsKept || left(before) > 0 ? before : { ...before, queue: [] }
+    const asked = turnIsKept || remainingTicks(before) > 0 ? before : { ...before, queue: [] }
     const { state, answer } = protocol.acquire(asked, request, NOW, rules)
     next.store = state
     me.silent = 0

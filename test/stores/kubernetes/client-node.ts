@@ -11,7 +11,7 @@ import {
 import type { KubernetesAddress } from '../../servers/kubernetes.js'
 
 /** By default the client makes a TLS handshake for each request. Tests with thousands of requests pass an `agent`. */
-export function clientOf(server: KubernetesAddress, token: string, agent?: Agent) {
+export function createOfficialClient(server: KubernetesAddress, token: string, agent?: Agent) {
   const config = new KubeConfig()
   config.loadFromOptions({
     clusters: [{ name: 'c', server: server.url, caData: Buffer.from(server.ca).toString('base64') }],

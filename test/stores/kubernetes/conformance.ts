@@ -4,13 +4,13 @@ import type { LeaseStore } from '../../../src/index.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { realSleep } from '../../servers/waiting.js'
-import { conformanceOnServer } from '../../testing/conformance/on-server.js'
-import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
+import { defineServerConformanceTests } from '../../testing/conformance/on-server.js'
+import { extendedConformance } from '../../testing/conformance/renewed-ttl.js'
 
 /** Returns a function that opens a store in the namespace. */
 type Connect = (server: KubernetesServer, namespace: KubernetesNamespace) => () => LeaseStore
 
-export function kubernetesConformance(name: string, connect: Connect, cases = ownConformance): void {
+export function defineConformanceTests(name: string, connect: Connect, cases = extendedConformance): void {
   // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
   // machine a lease expires between two steps of a case.
   vi.setConfig({ maxConcurrency: 12 })
@@ -19,7 +19,7 @@ export function kubernetesConformance(name: string, connect: Connect, cases = ow
     server = await KubernetesServer.start()
   })
   afterAll(() => server?.stop())
-  conformanceOnServer({
+  defineServerConformanceTests({
     name,
     cases,
     doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one ttl.

@@ -10,7 +10,7 @@ import {
 import type { KubernetesAddress } from '../../servers/kubernetes.js'
 
 /** A service account as it is mounted into a pod, and the client that uses it. */
-export interface Mounted {
+export interface MountedServiceAccount {
   readonly api: InClusterLeases
   readonly folder: string
   /** Writes a file of the mount, as the kubelet does when it rotates a token. */
@@ -24,9 +24,13 @@ interface PodAccount {
   readonly token: string
 }
 
-export function mount(server: KubernetesAddress, { name, token }: PodAccount, options: InClusterOptions = {}): Mounted {
+export function mountServiceAccount(
+  server: KubernetesAddress,
+  { name, token }: PodAccount,
+  options: InClusterOptions = {},
+): MountedServiceAccount {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-mount-'))
-  const write: Mounted['write'] = (file, text) => writeFileSync(join(folder, file), text)
+  const write: MountedServiceAccount['write'] = (file, text) => writeFileSync(join(folder, file), text)
   write('token', `${token}\n`)
   write('ca.crt', server.ca)
   write('namespace', name)

@@ -9,24 +9,24 @@ import { createLeases } from '../../../src/index.js'
 import { inClusterLeases } from '../../../src/stores/kubernetes/in-cluster.js'
 import { kubernetesStore } from '../../../src/stores/kubernetes/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
-import { Address } from '../../servers/address.js'
+import { ServerProxy } from '../../servers/address.js'
 import { KubernetesServer, selfSigned } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { KubernetesProxy } from '../../servers/kubernetes-proxy.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { expectBoundedResources } from '../shared/resources.js'
-import { type Mounted, mount } from './harness.js'
+import { type MountedServiceAccount, mountServiceAccount } from './harness.js'
 
 const namespace = 'jobs'
 let server: KubernetesServer
 let proxy: KubernetesProxy
 let jobs: KubernetesNamespace
-let pod: Mounted
+let pod: MountedServiceAccount
 beforeAll(async () => {
   server = await KubernetesServer.start()
   proxy = await KubernetesProxy.start(server)
   jobs = await server.namespace(namespace)
-  pod = mount(proxy, jobs)
+  pod = mountServiceAccount(proxy, jobs)
 })
 afterAll(async () => {
   pod?.remove()
@@ -41,8 +41,8 @@ afterEach(() => {
 
 let names = 0
 const fresh = () => `pod-${++names}`
-const openOn = ({ api }: Mounted) => kubernetesStore(api, { namespace: api.namespace })
-const acquire = (one: Mounted, key = fresh()) =>
+const openOn = ({ api }: MountedServiceAccount) => kubernetesStore(api, { namespace: api.namespace })
+const acquire = (one: MountedServiceAccount, key = fresh()) =>
   openOn(one).acquire({ key, claim: 'claim', holder: 'pod', ttlMs: 60_000 })
 
 describe('where it is found', () => {
@@ -57,7 +57,7 @@ describe('where it is found', () => {
 
   it.each(['::1', '[::1]'])('an IPv6 address (%s)', async (host) => {
     const six = await KubernetesProxy.start(server, '::1')
-    const other = mount(six, jobs, { host })
+    const other = mountServiceAccount(six, jobs, { host })
     expect(await acquire(other)).toMatchObject({ is: 'granted' })
     other.remove()
     await six.stop()
@@ -81,7 +81,7 @@ describe('where it is found', () => {
   })
 
   it.each(['token', 'ca.crt', 'namespace'] as const)('a mount without %s is refused', (file) => {
-    const bare = mount(server, jobs)
+    const bare = mountServiceAccount(server, jobs)
     rmSync(join(bare.folder, file))
     expect(() => inClusterLeases({ folder: bare.folder, host: '127.0.0.1', port: server.port })).toThrow(
       `must contain the service account file "${file}"`,
@@ -93,8 +93,8 @@ describe('where it is found', () => {
 describe('the token', () => {
   it('is read again when a minute is over, and at once when the server does not know it any more', async () => {
     const clock = new VirtualClock()
-    const [first, second] = [(await jobs.account()).token, (await jobs.account()).token]
-    const rotating = mount(proxy, { name: namespace, token: first }, { clock })
+    const [first, second] = [(await jobs.createAccount()).token, (await jobs.createAccount()).token]
+    const rotating = mountServiceAccount(proxy, { name: namespace, token: first }, { clock })
     const seen = () => proxy.tokens.at(-1)
     const look = () => rotating.api.readNamespacedLease({ name: 'x', namespace }).catch((error) => error)
     await look()
@@ -119,7 +119,7 @@ describe('the token', () => {
 
   it('stays in use if the files of the mount are gone when they are read again', async () => {
     const clock = new VirtualClock()
-    const emptied = mount(server, jobs, { clock })
+    const emptied = mountServiceAccount(server, jobs, { clock })
     for (const file of ['token', 'ca.crt']) rmSync(join(emptied.folder, file))
     await clock.advance(60_000)
     expect(await acquire(emptied)).toMatchObject({ is: 'granted' })
@@ -127,11 +127,11 @@ describe('the token', () => {
   })
 
   it('a write that is refused for its token is made once, with the new one', async () => {
-    const rotating = mount(server, { name: namespace, token: 'old' })
+    const rotating = mountServiceAccount(server, { name: namespace, token: 'old' })
     rotating.write('token', jobs.token)
     const key = fresh()
     expect(await acquire(rotating, key)).toMatchObject({ is: 'granted' })
-    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1 })
+    expect((await jobs.readLease(key))?.spec).toMatchObject({ leaseTransitions: 1 })
     rotating.remove()
   })
 })
@@ -140,7 +140,7 @@ describe('the server', () => {
   it('the server is trusted only with a certificate of the mounted authority, which may rotate', async () => {
     const clock = new VirtualClock()
     const stranger = selfSigned()
-    const other = mount(server, jobs, { clock })
+    const other = mountServiceAccount(server, jobs, { clock })
     other.write('ca.crt', stranger.cert)
     await clock.advance(60_000)
     const error = await acquire(other).catch((thrown) => thrown)
@@ -154,7 +154,7 @@ describe('the server', () => {
 
   it('an unreachable server gives the outcome none', async () => {
     const gone = await KubernetesProxy.start(server)
-    const other = mount(gone, jobs)
+    const other = mountServiceAccount(gone, jobs)
     await gone.stop()
     await expect(acquire(other)).rejects.toMatchObject({
       outcome: 'none',
@@ -167,13 +167,13 @@ describe('the server', () => {
 
   it('its refusals arrive with status and Retry-After', async () => {
     const key = fresh()
-    proxy.fault({
+    proxy.injectFault({
       verb: 'create',
       is: 'refuse',
       refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 },
     })
     expect(await acquire(pod, key)).toMatchObject({ is: 'granted' })
-    const bare = mount(server, { name: namespace, token: (await server.namespace()).token }) // Its Role is elsewhere.
+    const bare = mountServiceAccount(server, { name: namespace, token: (await server.namespace()).token }) // Its Role is elsewhere.
     await expect(acquire(bare)).rejects.toThrow(/permission to get leases is missing[\s\S]*kind: Role/)
     bare.remove()
   })
@@ -181,7 +181,7 @@ describe('the server', () => {
   it('that never answers is given up with the call, and the connection with it', async () => {
     const key = fresh()
     await acquire(pod, key)
-    proxy.fault({ verb: 'get', is: 'hang' })
+    proxy.injectFault({ verb: 'get', is: 'hang' })
     const before = proxy.connections
     await expect(openOn(pod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(/no response within \d{1,3} ms/)
     await waitUntil('it is closed', () => proxy.connections < before || proxy.connections === 0)
@@ -192,17 +192,17 @@ describe('the server', () => {
     const store = openOn(pod)
     const mine = { key, claim: 'claim', holder: 'pod', ttlMs: 60_000 }
     await store.acquire(mine)
-    proxy.fault({ verb: 'get', is: 'lost' })
+    proxy.injectFault({ verb: 'get', is: 'lost' })
     expect(await store.inspect(key)).toMatchObject({ state: 'held' })
-    proxy.fault({ verb: 'update', is: 'lost' })
+    proxy.injectFault({ verb: 'update', is: 'lost' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    proxy.fault({ verb: 'get', is: 'lost', times: 2 }) // that is more than a connection
+    proxy.injectFault({ verb: 'get', is: 'lost', times: 2 }) // that is more than a connection
     await expect(store.inspect(key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
   it('after an overdue response, the next request avoids the idle connections, which may be half-open too', async () => {
-    const [address, clock] = [await Address.of(server), new VirtualClock()]
-    const { api, remove } = mount(server, jobs, { port: address.port, clock })
+    const [address, clock] = [await ServerProxy.start(server), new VirtualClock()]
+    const { api, remove } = mountServiceAccount(server, jobs, { port: address.port, clock })
     onTestFinished(() => address.stop().finally(remove))
     const list = () => api.listNamespacedLease({ namespace, limit: 1 })
     await Promise.all([list(), list(), list()])
@@ -231,7 +231,7 @@ describe('the server', () => {
   })
 
   it('a watch reports its end: without an error if the server ends it, and with the status if it is refused', async () => {
-    const endOfWatch = ({ api }: Mounted) =>
+    const endOfWatch = ({ api }: MountedServiceAccount) =>
       new Promise((done) =>
         api.watch(`/apis/coordination.k8s.io/v1/namespaces/${namespace}/leases`, {}, () => {}, done),
       )
@@ -240,7 +240,7 @@ describe('the server', () => {
     proxy.endWatches()
     expect(await ending).toBeNull()
     await waitUntil('no watch', () => proxy.watches === 0)
-    const stranger = mount(server, { name: namespace, token: 'unknown' })
+    const stranger = mountServiceAccount(server, { name: namespace, token: 'unknown' })
     expect(await endOfWatch(stranger)).toMatchObject({ code: 401 })
     stranger.remove()
   })
@@ -272,8 +272,8 @@ it("the store tells the API server's time, whether the key has a Lease or not", 
 })
 
 it('without its watch the right to get, create and update is enough', async () => {
-  const { token } = await jobs.account(['get', 'create', 'update'])
-  const few = mount(proxy, { name: namespace, token })
+  const { token } = await jobs.createAccount(['get', 'create', 'update'])
+  const few = mountServiceAccount(proxy, { name: namespace, token })
   const from = proxy.requests.length
   const store = kubernetesStore(few.api, { namespace, watch: false })
   expect(store.capabilities.wakeUp).toBe('poll')
@@ -315,11 +315,11 @@ it('after many keys and waits, the API server holds few connections and watches'
   const [counting, account] = [await KubernetesProxy.start(server), await server.namespace()]
   onTestFinished(() => counting.stop())
   await expectBoundedResources({
-    open() {
-      const own = mount(counting, account)
+    createStore() {
+      const own = mountServiceAccount(counting, account)
       onTestFinished(() => own.remove())
       return openOn(own)
     },
-    count: () => ({ connections: counting.connections, watches: counting.watches }),
+    countResources: () => ({ connections: counting.connections, watches: counting.watches }),
   })
 }) // The first grant of each key takes a second.

@@ -5,9 +5,9 @@ import { afterAll, afterEach, beforeAll, vi } from 'vitest'
 import type { AcquireRequest, Grant, LeaseStore } from '../../../src/protocol/contract.js'
 import { MongodbServer, replicaSetUrl } from '../../servers/mongodb.js'
 
-export const SIDE_BY_SIDE = 20
+export const MAX_CONCURRENCY = 20
 
-export interface Harness {
+export interface MongodbFixture {
   /** The first member. */
   readonly server: MongodbServer
   readonly members: readonly MongodbServer[]
@@ -16,7 +16,7 @@ export interface Harness {
   /** The same database, through a new client. */
   connect(options?: MongoClientOptions, url?: string): Db
   /** A new Mongoose, whose connection is not open yet. */
-  mongoose(options?: MongooseOptions): { odm: Mongoose; connection: Connection; open(): Promise<unknown> }
+  createMongoose(options?: MongooseOptions): { odm: Mongoose; connection: Connection; open(): Promise<unknown> }
   /** Runs after the test. */
   defer(cleanUp: () => unknown): void
 }
@@ -24,8 +24,8 @@ export interface Harness {
 /** With `readPreference: 'secondary'`, the driver connects to a lone member only directly. */
 const urlOf = (members: MongodbServer[]) => (members.length > 1 ? replicaSetUrl(members) : `${members[0]?.url}`)
 
-export function useMongodb(start = () => MongodbServer.replicaSet([{}])): Harness {
-  vi.setConfig({ maxConcurrency: SIDE_BY_SIDE })
+export function mongodbFixtureForSuite(start = () => MongodbServer.startReplicaSet([{}])): MongodbFixture {
+  vi.setConfig({ maxConcurrency: MAX_CONCURRENCY })
   let members: MongodbServer[] = []
   let client: MongoClient
   const cleanUps: (() => unknown)[] = []
@@ -55,7 +55,7 @@ export function useMongodb(start = () => MongodbServer.replicaSet([{}])): Harnes
       cleanUps.push(() => own.close())
       return own.db()
     },
-    mongoose(options) {
+    createMongoose(options) {
       const odm = new Mongoose(options)
       cleanUps.push(() => odm.disconnect())
       return { odm, connection: odm.connection, open: () => odm.connect(replicaSetUrl(members)) }
@@ -81,7 +81,7 @@ export async function acquireOrThrow(store: LeaseStore, request: AcquireRequest)
   return { ...request, token: answer.token }
 }
 
-export const grantOf = (key: string, token: number): Grant => ({
+export const makeGrant = (key: string, token: number): Grant => ({
   key,
   token,
   claim: `claim ${token}`,
@@ -94,6 +94,6 @@ export const stringIdCollection = (db: Db, name: string) => db.collection<{ _id:
 
 /** Makes the server fail or delay commands of the client with this `appName`. Returns the function that ends that. */
 export async function failCommand(server: MongodbServer, mode: unknown, data: object): Promise<() => Promise<unknown>> {
-  await server.admin({ configureFailPoint: 'failCommand', mode, data })
-  return () => server.admin({ configureFailPoint: 'failCommand', mode: 'off' })
+  await server.adminCommand({ configureFailPoint: 'failCommand', mode, data })
+  return () => server.adminCommand({ configureFailPoint: 'failCommand', mode: 'off' })
 }

@@ -3,17 +3,17 @@ import { describe } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { casesWithoutExpiry } from '../../testing/conformance/on-server.js'
-import { fenceCases } from './fence/cases.js'
-import { useMongodb } from './harness.js'
-import { recordsCases } from './idempotency/cases.js'
-import { runMongodbConformance } from './leases/conformance.js'
+import { defineFenceTests } from './fence/cases.js'
+import { mongodbFixtureForSuite } from './harness.js'
+import { defineRecordsTests } from './idempotency/cases.js'
+import { defineConformanceTests } from './leases/conformance.js'
 
 // The first member stays the primary, even if the machine stalls.
-const h = useMongodb(() =>
-  MongodbServer.replicaSet([{}, { priority: 0 }, { priority: 0 }], { electionTimeoutMs: 60_000 }),
+const h = mongodbFixtureForSuite(() =>
+  MongodbServer.startReplicaSet([{}, { priority: 0 }, { priority: 0 }], { electionTimeoutMs: 60_000 }),
 )
 
 // Only the primary's clock decides an expiry, and leases/conformance.test.ts waits for those on one member.
-runMongodbConformance('MongoDB, three members', h, SOAK ? undefined : casesWithoutExpiry)
-describe('fenced transactions', () => fenceCases(h))
-recordsCases(h)
+defineConformanceTests('MongoDB, three members', h, SOAK ? undefined : casesWithoutExpiry)
+describe('fenced transactions', () => defineFenceTests(h))
+defineRecordsTests(h)

@@ -5,7 +5,7 @@ import { MysqlCluster } from '../../servers/mysql-cluster.js'
 
 export type NodeIndex = 0 | 1
 
-export const rowsOf = async (db: Pick<Pool, 'query'>, sql: string, values?: unknown[]): Promise<RowDataPacket[]> =>
+export const queryRows = async (db: Pick<Pool, 'query'>, sql: string, values?: unknown[]): Promise<RowDataPacket[]> =>
   (await db.query<RowDataPacket[]>(sql, values))[0]
 
 /** A cluster for the tests of one `describe`. */
@@ -20,7 +20,7 @@ export class ClusterFixture {
   }
 
   /** A pool that is closed after the test. */
-  pool(node: NodeIndex, options?: PoolOptions): Pool {
+  createPool(node: NodeIndex, options?: PoolOptions): Pool {
     const pool = this.cluster.nodes[node].pool(options)
     onTestFinished(() => pool.end())
     return pool
@@ -31,10 +31,10 @@ export class ClusterFixture {
   }
 
   /** Runs statements on the first node, and waits until both have applied them. */
-  async run(...statements: string[]): Promise<void> {
+  async runAndReplicate(...statements: string[]): Promise<void> {
     const pool = this.cluster.nodes[0].pool()
     for (const sql of statements) await pool.query(sql)
     await pool.end()
-    await this.cluster.caughtUp()
+    await this.cluster.waitForReplication()
   }
 }

@@ -50,7 +50,7 @@ export class MysqlFixture {
     return this.#server
   }
 
-  pool(options: PoolOptions = {}): Pool {
+  createPool(options: PoolOptions = {}): Pool {
     const pool = this.server.pool(options)
     this.#closing.push(() => pool.end().catch(() => {})) // some of its connections have been cut
     return pool
@@ -58,18 +58,18 @@ export class MysqlFixture {
 
   /** A pool for tests that need no special one. */
   get sharedPool(): Pool {
-    this.#shared ??= this.pool()
+    this.#shared ??= this.createPool()
     return this.#shared
   }
 
   /** A store. Unless `options` names a table, all stores of the server share one. */
-  store(options: MysqlStoreOptions = {}, pool = this.sharedPool): MysqlStore {
+  createStore(options: MysqlStoreOptions = {}, pool = this.sharedPool): MysqlStore {
     const store = mysqlStore(pool, options)
     this.#closing.push(() => store.close())
     return store
   }
 
-  async proxy(): Promise<TcpProxy> {
+  async startProxy(): Promise<TcpProxy> {
     const proxy = await tcpProxy({ port: this.server.port })
     this.#closing.push(() => proxy.close())
     return proxy

@@ -6,7 +6,7 @@ import { diagnoseMysql } from '../../../src/cli/stores/mysql/doctor.js'
 import { systemClock } from '../../../src/core/clock.js'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
-import { lenientClock } from '../shared/sql/timing.js'
+import { createLenientClock } from '../shared/sql/timing.js'
 import { acquireOrThrow, HOUR_MS, MysqlFixture, makeAcquireRequest, makeGrant, uniqueName } from './harness.js'
 
 const bench = MysqlFixture.forSuite()
@@ -33,7 +33,7 @@ const permanent = (command: string) => ({ permanent: true, message: expect.strin
 
 /** Installs the tables of a store, and returns a token that it has granted. */
 async function installed(table: string): Promise<number> {
-  const store = bench.store({ table, clock: lenientClock() })
+  const store = bench.createStore({ table, clock: createLenientClock() })
   const token = await acquireOrThrow(store, 'held', 'a')
   await store.close()
   return token
@@ -42,7 +42,9 @@ async function installed(table: string): Promise<number> {
 describe('the tables of leases in MySQL', () => {
   it('are installed without a warning by several processes at once', async () => {
     const table = uniqueName('leases')
-    await Promise.all(['a', 'b', 'c', 'd'].map((key) => acquireOrThrow(bench.store({ table }, bench.pool()), key, 'a')))
+    await Promise.all(
+      ['a', 'b', 'c', 'd'].map((key) => acquireOrThrow(bench.createStore({ table }, bench.createPool()), key, 'a')),
+    )
     expect(repairs).toEqual([])
   })
 
@@ -55,7 +57,7 @@ describe('the tables of leases in MySQL', () => {
     const table = uniqueName('leases')
     const before = await installed(table)
     await each(verb, table, suffixes)
-    expect(await acquireOrThrow(bench.store({ table, ...newProcess() }), 'new', 'b')).toBeGreaterThan(before)
+    expect(await acquireOrThrow(bench.createStore({ table, ...newProcess() }), 'new', 'b')).toBeGreaterThan(before)
     await expect.poll(() => repairs, POLL).toEqual([expect.stringContaining(`${table}${suffixes.at(-1)}`)])
     for (const suffix of SUFFIXES) await sql(`SELECT 1 FROM ${table}${suffix}`)
     expect(await sql(`SELECT version FROM ${table}_meta`)).toEqual([{ version: 2 }])
@@ -63,7 +65,7 @@ describe('the tables of leases in MySQL', () => {
 
   it.each(['DROP', 'TRUNCATE'])('tell a holder at its next renewal that %s took its lease', async (verb) => {
     const table = uniqueName('leases')
-    const store = bench.store({ table, ...newProcess() })
+    const store = bench.createStore({ table, ...newProcess() })
     await acquireOrThrow(store, 'held', 'a')
     await store.prune()
     await each(verb, table, SUFFIXES)
@@ -76,11 +78,11 @@ describe('the tables of leases in MySQL', () => {
     const table = uniqueName('leases')
     await installed(table)
     await each(verb, table, SUFFIXES)
-    const store = bench.store({ table, migrate: false })
+    const store = bench.createStore({ table, migrate: false })
     await expect(store.acquire(makeAcquireRequest('key', 'a'))).rejects.toMatchObject(
       permanent('holdfast schema mysql'),
     )
-    expect(await diagnoseMysql(bench.sharedPool, bench.store({ table }), { table })).toContainEqual(
+    expect(await diagnoseMysql(bench.sharedPool, bench.createStore({ table }), { table })).toContainEqual(
       expect.objectContaining({ what: 'tables', level: 'problem', read: expect.stringContaining(`${table}_meta`) }),
     )
     expect(repairs).toEqual([])
@@ -92,7 +94,7 @@ describe('the table of records in MySQL', () => {
 
   it('is repaired by once in a new process, and not with migrate: false', async () => {
     const table = uniqueName('records')
-    const first = mysqlRecords(bench.sharedPool, { table, clock: lenientClock() })
+    const first = mysqlRecords(bench.sharedPool, { table, clock: createLenientClock() })
     await once(first, options, () => 'first')
     await first.close()
     expect(repairs).toEqual([])

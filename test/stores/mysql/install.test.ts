@@ -4,7 +4,7 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { expect, it } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
 import { mysqlChanges, mysqlRecords } from '../../../src/stores/mysql/index.js'
-import { printedSql, routinesAt } from '../../cli/doctor/routines.js'
+import { readAdvisedSql, readRoutineFindings } from '../../cli/doctor/routines.js'
 import { programPath } from '../../servers/programs.js'
 import { acquireOrThrow, MysqlFixture, uniqueName } from './harness.js'
 
@@ -18,7 +18,12 @@ async function database(privileges = `${WRITES}, EXECUTE`) {
   await bench.sharedPool.query(`CREATE USER ${name}@'127.0.0.1'`)
   await bench.sharedPool.query(`GRANT ${privileges} ON ${name}.* TO ${name}@'127.0.0.1'`)
   const urlOf = (user: string) => `mysql://${user}@127.0.0.1:${bench.server.port}/${name}`
-  return { name, urlOf, owner: bench.pool({ database: name }), guest: bench.pool({ database: name, user: name }) }
+  return {
+    name,
+    urlOf,
+    owner: bench.createPool({ database: name }),
+    guest: bench.createPool({ database: name, user: name }),
+  }
 }
 
 /** The server also counts the statements that it rejects. */
@@ -35,7 +40,7 @@ async function ddlCountOf(step: () => Promise<unknown>): Promise<number> {
 }
 
 it.each<[string, (pool: Pool) => Promise<void>, string, string]>([
-  ['leases', (pool) => bench.store({ table: 't' }, pool).install(), `${WRITES}, EXECUTE`, '--table t'],
+  ['leases', (pool) => bench.createStore({ table: 't' }, pool).install(), `${WRITES}, EXECUTE`, '--table t'],
   ['records', (pool) => mysqlRecords(pool).install(), WRITES, '--records'],
 ])(
   'the installation of %s names the command if a privilege is missing, and sends no DDL once everything exists',
@@ -49,11 +54,11 @@ it.each<[string, (pool: Pool) => Promise<void>, string, string]>([
 
 it('install() adds a missing marker and a missing procedure', async () => {
   const { owner } = await database()
-  await Promise.all([mysqlRecords(owner).install(), bench.store({}, owner).install()])
+  await Promise.all([mysqlRecords(owner).install(), bench.createStore({}, owner).install()])
   for (const name of ['record_installed', 'lease_v2_acquire']) await owner.query(`DROP PROCEDURE holdfast_${name}`)
   expect(await ddlCountOf(() => mysqlRecords(owner).install())).toBe(1)
-  await bench.store({}, owner).install()
-  await acquireOrThrow(bench.store({ migrate: false }, owner), 'k', 'a')
+  await bench.createStore({}, owner).install()
+  await acquireOrThrow(bench.createStore({ migrate: false }, owner), 'k', 'a')
 })
 
 it('the second start of a change log sends no DDL', async () => {
@@ -75,8 +80,8 @@ it.each([
   'doctor names a changed procedure until its command has run with %s and the line ending %j',
   async (flag, ending) => {
     const { name, owner, urlOf } = await database()
-    const store = bench.store({ database: name, table: "it's" }, owner)
-    const routinesFor = (user: string) => routinesAt(`${urlOf(user)}?holdfast.table=it's`)
+    const store = bench.createStore({ database: name, table: "it's" }, owner)
+    const routinesFor = (user: string) => readRoutineFindings(`${urlOf(user)}?holdfast.table=it's`)
     await store.install()
     await owner.query("DROP PROCEDURE `it's_v2_name`")
     await owner.query("CREATE PROCEDURE `it's_v2_name`() BEGIN SELECT 'other'; END")
@@ -87,7 +92,7 @@ it.each([
       { level: 'note', advice: expect.stringContaining(": it's_v2_name. This is expected") },
     ])
 
-    const input = (await printedSql(findings[0])).replaceAll('\n', ending)
+    const input = (await readAdvisedSql(findings[0])).replaceAll('\n', ending)
     const login = ['--no-defaults', '-h', '127.0.0.1', '-P', String(bench.server.port), '-u', 'root']
     execFileSync(programPath('mariadb'), [...login, flag, name], { input, stdio: 'pipe' })
     expect(await routinesFor('root')).toMatchObject({ code, findings: [{ read: 'up to date' }] })

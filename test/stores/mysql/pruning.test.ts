@@ -3,12 +3,12 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { type MysqlRecords, mysqlRecords, mysqlStore } from '../../../src/stores/mysql/index.js'
-import { captureWarnings } from '../../core/printed.js'
-import { lenientClock } from '../shared/sql/timing.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
+import { createLenientClock } from '../shared/sql/timing.js'
 import { acquireOrThrow, MysqlFixture, uniqueName } from './harness.js'
 
 const bench = MysqlFixture.forSuite()
-const clock = lenientClock()
+const clock = createLenientClock()
 
 const numberOf = async (sql: string, pool = bench.sharedPool) =>
   Number(Object.values((await pool.query<RowDataPacket[]>(sql))[0][0] ?? {}).at(-1))
@@ -38,7 +38,7 @@ async function shortLife<Store extends { close?(): Promise<void> }>(
   open: (pool: Pool) => Store,
   call: (store: Store, pool: Pool) => Promise<unknown>,
 ): Promise<void> {
-  const pool = bench.pool({ connectionLimit: 2 })
+  const pool = bench.createPool({ connectionLimit: 2 })
   const store = open(pool)
   await call(store, pool)
   await store.close?.()
@@ -48,7 +48,7 @@ async function shortLife<Store extends { close?(): Promise<void> }>(
 describe('pruning in MySQL', () => {
   it('processes with one acquire each delete the unused keys that come after many held ones', async () => {
     const table = uniqueName('leases')
-    await bench.store({ table }).install()
+    await bench.createStore({ table }).install()
     const held = keys('held', 250).map((key) => [key, 'claim', 2 ** 52])
     const rows = [...held, ...keys('old', 250).map((key) => [key, '', 1])]
     await bench.sharedPool.query(`INSERT INTO ${table} (lease_key, claim, expires_us) VALUES ?`, [rows])
@@ -59,9 +59,9 @@ describe('pruning in MySQL', () => {
 
   it('processes that prune at the same time take different pages', async () => {
     const table = uniqueName('leases')
-    await bench.store({ table }).install()
+    await bench.createStore({ table }).install()
     await bench.sharedPool.query(`INSERT INTO ${table} (lease_key) VALUES ?`, [keys('old', 600).map((key) => [key])])
-    const stores = keys('young', 6).map((key) => ({ key, store: bench.store({ table, clock }) }))
+    const stores = keys('young', 6).map((key) => ({ key, store: bench.createStore({ table, clock }) }))
     await Promise.all(stores.map(({ key, store }) => acquireOrThrow(store, key, 'a').then(() => store.close())))
     expect(await countOf(table, "claim = ''")).toBe(0)
   })
@@ -91,7 +91,7 @@ describe('pruning in MySQL', () => {
     const table = await recordsTable({ indexed: false, expired: 3 })
     await bench.sharedPool.query("CREATE USER plain@'127.0.0.1'")
     await bench.sharedPool.query("GRANT SELECT, INSERT, UPDATE, DELETE, CREATE ON test.* TO plain@'127.0.0.1'")
-    const records = mysqlRecords(bench.pool({ user: 'plain' }), { table, clock })
+    const records = mysqlRecords(bench.createPool({ user: 'plain' }), { table, clock })
     await records.install()
     expect([await records.prune(), await hasIndex(table)]).toEqual([3, false])
   })
@@ -99,7 +99,7 @@ describe('pruning in MySQL', () => {
   it('a pruning restores the row that keeps its cursor', async () => {
     captureWarnings()
     const table = uniqueName('leases')
-    const store = bench.store({ table }) // The lenient clock would stretch the repair's wait beyond the timeout.
+    const store = bench.createStore({ table }) // The lenient clock would stretch the repair's wait beyond the timeout.
     await store.install()
     await store.prune()
     await bench.sharedPool.query(`DELETE FROM ${table}_meta`)
@@ -108,7 +108,7 @@ describe('pruning in MySQL', () => {
 
   it.each([true, false])('a pass reads few of many live records (index on the expiry: %s)', async (indexed) => {
     const table = await recordsTable({ indexed, live: 3_000 })
-    const pool = bench.pool({ connectionLimit: 1 })
+    const pool = bench.createPool({ connectionLimit: 1 })
     const records = mysqlRecords(pool, { table, migrate: false, clock })
     await run(records, 'new')
     await records.close()

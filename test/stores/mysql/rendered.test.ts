@@ -8,12 +8,12 @@ import { MysqlDriver } from '../../../src/stores/mysql/driver/mysql2.js'
 import { buildNames } from '../../../src/stores/mysql/driver/names.js'
 import { mysqlFence, mysqlRecordsSchema, mysqlSchema, mysqlStore } from '../../../src/stores/mysql/index.js'
 import { fastPathSql } from '../../../src/stores/mysql/leases/sql/fast-path.js'
-import { script, statementsOf } from '../shared/sql/rendered.js'
+import { joinStatements, renderStatements } from '../shared/sql/rendered.js'
 
 function changes(): string {
   const own = { name: 'holdfast_changes', inbox: '`holdfast_changes`', log: '`holdfast_changes_log`' }
   const triggers = buildTriggers(own, { name: 'users', columns: [['id', 'int', 'int']] }, undefined)
-  return `-- Follows a table users with the column id.\n${script([...createChangeTablesSql(own), ...triggers.map(({ sql }) => sql)])}`
+  return `-- Follows a table users with the column id.\n${joinStatements([...createChangeTablesSql(own), ...triggers.map(({ sql }) => sql)])}`
 }
 
 function leaseStatements(): Promise<string> {
@@ -26,12 +26,12 @@ function leaseStatements(): Promise<string> {
   vi.spyOn(MysqlDriver.prototype, 'withConnection').mockImplementation((_call, use) => use({ query }))
   onTestFinished(() => void vi.restoreAllMocks())
   // The pool never connects.
-  return statementsOf(mysqlStore(createPool({})), sent)
+  return renderStatements(mysqlStore(createPool({})), sent)
 }
 
 function fastPath(): string {
   const { acquires, releases } = fastPathSql(buildNames().leases)
-  return `-- acquire, for each size of a batch\n${script(acquires)}\n-- release, for each size of a batch\n${script(releases)}`
+  return `-- acquire, for each size of a batch\n${joinStatements(acquires)}\n-- release, for each size of a batch\n${joinStatements(releases)}`
 }
 
 it.each<[string, () => string | Promise<string>]>([
@@ -39,7 +39,7 @@ it.each<[string, () => string | Promise<string>]>([
   ['lease-statements', leaseStatements],
   ['lease-fast-path', fastPath],
   ['records', () => mysqlRecordsSchema()],
-  ['fence', () => script([mysqlFence().schema])],
+  ['fence', () => joinStatements([mysqlFence().schema])],
   ['changes', changes],
 ])('rendered/%s.sql is the SQL that MySQL runs', async (name, render) => {
   await expect(`${(await render()).trim()}\n`).toMatchFileSnapshot(`rendered/${name}.sql`)

@@ -12,7 +12,7 @@ const bench = MysqlFixture.forSuite()
 
 /** A pool of one connection. Its replacements get the setting too, because Holdfast closes a connection after some statements. */
 function poolWith(setting: string) {
-  const pool = bench.pool({ connectionLimit: 1 })
+  const pool = bench.createPool({ connectionLimit: 1 })
   pool.pool.on('connection', (connection) => connection.query(`SET SESSION ${setting}`))
   return pool
 }
@@ -31,9 +31,9 @@ it.each(['CHAIN', 'RELEASE'])('with completion_type %s, a fence leaves its conne
 
 it('with sql_safe_updates, leases and records are written and pruned', async () => {
   const table = uniqueName('leases')
-  await Promise.all([bench.store({ table }).install(), mysqlRecords(bench.sharedPool).install()])
+  await Promise.all([bench.createStore({ table }).install(), mysqlRecords(bench.sharedPool).install()])
   const pool = poolWith('sql_safe_updates = 1')
-  const store = bench.store({ table }, pool)
+  const store = bench.createStore({ table }, pool)
   await store.release(makeGrant('used', 'a', await acquireOrThrow(store, 'used', 'a')))
   await bench.sharedPool.query(`INSERT INTO ${table} (lease_key, expires_us) VALUES ('unused', 1)`)
   await store.prune()

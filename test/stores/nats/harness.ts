@@ -3,20 +3,20 @@ import { Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { type NatsKv, type NatsStore, natsStore } from '../../../src/stores/nats/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
-import { Address } from '../../servers/address.js'
+import { ServerProxy } from '../../servers/address.js'
 import { NatsServer } from '../../servers/nats.js'
 
 /** What a store asks of a bucket. */
-export interface Asked {
+export interface RequestCounts {
   reads: number
   writes: number
   /** The most writes that were under way at once. */
-  writesAtOnce: number
+  maxConcurrentWrites: number
 }
 
 /** A bucket that counts what it is asked. */
-export function counted(bucket: NatsKv): { kv: NatsKv; asked: Asked } {
-  const asked: Asked = { reads: 0, writes: 0, writesAtOnce: 0 }
+export function countRequests(bucket: NatsKv): { kv: NatsKv; asked: RequestCounts } {
+  const asked: RequestCounts = { reads: 0, writes: 0, maxConcurrentWrites: 0 }
   let underWay = 0
   const kv: NatsKv = {
     get(key) {
@@ -25,7 +25,7 @@ export function counted(bucket: NatsKv): { kv: NatsKv; asked: Asked } {
     },
     put(key, data, options) {
       asked.writes++
-      asked.writesAtOnce = Math.max(asked.writesAtOnce, ++underWay)
+      asked.maxConcurrentWrites = Math.max(asked.maxConcurrentWrites, ++underWay)
       return bucket.put(key, data, options).finally(() => underWay--)
     },
     delete: (key, options) => bucket.delete(key, options),
@@ -37,17 +37,17 @@ export function counted(bucket: NatsKv): { kv: NatsKv; asked: Asked } {
 }
 
 /** An address of `server`. Between `revoke` and `restore`, it leads to a server that refuses the login. */
-export async function revocableLogin(server: NatsServer, defer: (cleanUp: () => Promise<void>) => void) {
+export async function startRevocableLogin(server: NatsServer, defer: (cleanUp: () => Promise<void>) => void) {
   const refusing = await NatsServer.start('authorization { user: other, password: other }')
   defer(() => refusing.stop())
-  const address = await Address.of(server)
+  const address = await ServerProxy.start(server)
   defer(() => address.stop())
   return {
     port: address.port,
     revoke() {
       address.moveTo(refusing)
       address.silence()
-      address.closeSilent()
+      address.closeHalfOpen()
     },
     restore: () => address.moveTo(server),
   }
@@ -66,7 +66,7 @@ export class NatsFixture {
     return new NatsFixture(await NatsServer.start())
   }
 
-  async connection(port = this.server.port): Promise<NatsConnection> {
+  async connect(port = this.server.port): Promise<NatsConnection> {
     const connection = await connect({
       servers: `nats://127.0.0.1:${port}`,
       reconnectTimeWait: 100,
@@ -77,21 +77,21 @@ export class NatsFixture {
   }
 
   /** A bucket, by a connection of its own. */
-  async bucket(name: string, options: object = {}, port = this.server.port) {
-    return await new Kvm(await this.connection(port)).create(name, options)
+  async createBucket(name: string, options: object = {}, port = this.server.port) {
+    return await new Kvm(await this.connect(port)).create(name, options)
   }
 
-  async store(name: string, port = this.server.port): Promise<NatsStore> {
-    return natsStore(await this.bucket(name, {}, port))
+  async createStore(name: string, port = this.server.port): Promise<NatsStore> {
+    return natsStore(await this.createBucket(name, {}, port))
   }
 
-  async proxy(): Promise<TcpProxy> {
+  async startProxy(): Promise<TcpProxy> {
     const proxy = await tcpProxy({ port: this.server.port })
     this.#proxies.push(proxy)
     return proxy
   }
 
-  async stop(): Promise<void> {
+  async close(): Promise<void> {
     for (const connection of this.#connections) await connection.close().catch(() => {})
     for (const proxy of this.#proxies) await proxy.close()
     await this.server.stop()

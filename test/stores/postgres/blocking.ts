@@ -5,12 +5,12 @@ import { waitUntil } from '../../servers/waiting.js'
 import type { PostgresFixture } from './harness.js'
 
 /** Opens a transaction, which is rolled back after the test, and runs `sql` in it. */
-export async function begin(
+export async function beginTransaction(
   bench: PostgresFixture,
   sql?: string,
   values: readonly unknown[] = [],
 ): Promise<pg.PoolClient> {
-  const tx = await bench.pool({ max: 1 }).connect()
+  const tx = await bench.createPool({ max: 1 }).connect()
   onTestFinished(() => tx.release(true))
   await tx.query('begin')
   if (sql !== undefined) await tx.query(sql, [...values])
@@ -18,7 +18,7 @@ export async function begin(
 }
 
 /** Resolves with the awaited locks once `count` statements wait. Rejects if `call` settles without having waited. */
-export async function untilBlocked(bench: PostgresFixture, call: Promise<unknown>, count = 1): Promise<string[]> {
+export async function waitUntilBlocked(bench: PostgresFixture, call: Promise<unknown>, count = 1): Promise<string[]> {
   let outcome: PromiseSettledResult<unknown> | undefined
   void Promise.allSettled([call]).then(([settled]) => (outcome = settled))
   return waitUntil('a wait for a lock', async () => {
@@ -29,8 +29,8 @@ export async function untilBlocked(bench: PostgresFixture, call: Promise<unknown
 }
 
 /** Commits `tx` once `call` waits for a lock, and returns the result of `call`. */
-export async function commitAhead<T>(bench: PostgresFixture, tx: pg.PoolClient, call: Promise<T>): Promise<T> {
-  await untilBlocked(bench, call)
+export async function commitOnceBlocked<T>(bench: PostgresFixture, tx: pg.PoolClient, call: Promise<T>): Promise<T> {
+  await waitUntilBlocked(bench, call)
   await tx.query('commit')
   return call
 }

@@ -4,7 +4,7 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import type { PostgresClient, PostgresStoreOptions } from '../../../src/stores/postgres/index.js'
 
-export interface Connected {
+export interface ConnectedClient {
   readonly client: PostgresClient
   readonly options?: PostgresStoreOptions
   close(): Promise<unknown>
@@ -12,10 +12,10 @@ export interface Connected {
 
 export interface ClientKind {
   readonly name: string
-  open(url: string, max?: number): Connected
+  open(url: string, max?: number): ConnectedClient
 }
 
-export const pgPool = (url: string, options: pg.PoolConfig = {}): pg.Pool => {
+export const createPgPool = (url: string, options: pg.PoolConfig = {}): pg.Pool => {
   const pool = new pg.Pool({ connectionString: url, ...options })
   pool.on('error', () => {})
   return pool
@@ -25,7 +25,7 @@ export const clientKinds: readonly ClientKind[] = [
   {
     name: 'pg',
     open(url, max = 10) {
-      const client = pgPool(url, { max })
+      const client = createPgPool(url, { max })
       return { client, close: () => client.end() }
     },
   },
@@ -45,7 +45,7 @@ export const clientKinds: readonly ClientKind[] = [
   },
 ]
 
-export function clientKind(name: 'pg' | 'postgres.js'): ClientKind {
+export function getClientKind(name: 'pg' | 'postgres.js'): ClientKind {
   const kind = clientKinds.find((one) => one.name === name)
   if (kind === undefined) throw new Error(`no client ${name}`)
   return kind

@@ -3,20 +3,20 @@
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { postgresStore } from '../../../src/stores/postgres/index.js'
 import { realSleep } from '../../servers/postgres.js'
-import { conformanceOnServer } from '../../testing/conformance/on-server.js'
-import type { Connected } from './clients.js'
+import { defineServerConformanceTests } from '../../testing/conformance/on-server.js'
+import type { ConnectedClient } from './clients.js'
 
 const SIDE_BY_SIDE = 40
 
-export function postgresConformance<Servers>(
+export function defineConformanceTests<Servers>(
   name: string,
   servers: { start(): Promise<Servers>; stop(servers: Servers): Promise<void> },
-  connect: (servers: Servers) => Connected,
+  connect: (servers: Servers) => ConnectedClient,
 ): void {
   vi.setConfig({ maxConcurrency: SIDE_BY_SIDE })
   describe(name, () => {
     let running: Servers
-    let connected: Connected
+    let connected: ConnectedClient
     const tables = Array.from({ length: SIDE_BY_SIDE }, (_, n) => `case_${n}`)
     beforeAll(async () => {
       running = await servers.start()
@@ -27,7 +27,7 @@ export function postgresConformance<Servers>(
       await connected?.close()
       if (running !== undefined) await servers.stop(running)
     })
-    conformanceOnServer({
+    defineServerConformanceTests({
       name,
       create() {
         const table = tables.pop()

@@ -4,7 +4,7 @@ import { afterAll, beforeAll } from 'vitest'
 import { type PostgresClient, type PostgresStoreOptions, postgresStore } from '../../../src/stores/postgres/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import { PostgresServer, type ServerOptions, waitUntil } from '../../servers/postgres.js'
-import { pgPool } from './clients.js'
+import { createPgPool } from './clients.js'
 
 export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
@@ -13,14 +13,14 @@ let names = 0
 export const uniqueName = (what = 'key') => `${what}_${++names}`
 
 /** The error with which a promise rejects; undefined if it resolves. */
-export const errorOf = (promise: Promise<unknown>): Promise<unknown> =>
+export const captureError = (promise: Promise<unknown>): Promise<unknown> =>
   promise.then(
     () => undefined,
     (error: unknown) => error,
   )
 
 /** Waits for the background work that a store starts after its first acquire. */
-export const untilIdle = (pool: pg.Pool): Promise<unknown> =>
+export const waitForIdlePool = (pool: pg.Pool): Promise<unknown> =>
   waitUntil('idle connections', () => pool.waitingCount === 0 && pool.idleCount === pool.totalCount)
 
 /** A server for the tests of one `describe`, and everything that they open on it. */
@@ -43,35 +43,38 @@ export class PostgresFixture {
   }
 
   /** Closes something after the tests. */
-  closing<T extends { close(): unknown }>(thing: T): T {
+  closeAfterSuite<T extends { close(): unknown }>(thing: T): T {
     this.#closing.push(() => thing.close())
     return thing
   }
 
-  pool(options: pg.PoolConfig = {}, url = this.server.url): pg.Pool {
-    const pool = pgPool(url, options)
+  createPool(options: pg.PoolConfig = {}, url = this.server.url): pg.Pool {
+    const pool = createPgPool(url, options)
     this.#closing.push(() => pool.end())
     return pool
   }
 
   /** A single connection. */
-  async session(): Promise<pg.PoolClient> {
-    const session = await this.pool({ max: 1 }).connect()
+  async connect(): Promise<pg.PoolClient> {
+    const session = await this.createPool({ max: 1 }).connect()
     session.on('error', () => {})
     this.#closing.push(() => session.release(true))
     return session
   }
 
-  store(options: PostgresStoreOptions = {}, client: PostgresClient = this.pool()): ReturnType<typeof postgresStore> {
-    return this.closing(postgresStore(client, options))
+  createStore(
+    options: PostgresStoreOptions = {},
+    client: PostgresClient = this.createPool(),
+  ): ReturnType<typeof postgresStore> {
+    return this.closeAfterSuite(postgresStore(client, options))
   }
 
-  async proxy(): Promise<TcpProxy> {
-    return this.closing(await tcpProxy({ port: this.server.port }))
+  async startProxy(): Promise<TcpProxy> {
+    return this.closeAfterSuite(await tcpProxy({ port: this.server.port }))
   }
 
   /** The server's address through a proxy. */
-  by(proxy: Pick<TcpProxy, 'port'>): string {
+  urlThrough(proxy: Pick<TcpProxy, 'port'>): string {
     return this.server.url.replace(`:${this.server.port}`, `:${proxy.port}`)
   }
 

@@ -21,13 +21,13 @@ import { waitUntil } from '../../servers/postgres.js'
 import { clientKinds } from './clients.js'
 import {
   acquireOrThrow,
-  errorOf,
+  captureError,
   HOUR_MS,
   makeAcquireRequest,
   makeGrant,
   PostgresFixture,
   uniqueName,
-  untilIdle,
+  waitForIdlePool,
 } from './harness.js'
 
 const bench = PostgresFixture.forSuite()
@@ -134,10 +134,10 @@ describe.each(clientKinds)('$name', ({ open }) => {
 })
 
 it('after the whole schema is dropped, a holder loses its lease at the renewal, and the next token is bigger', async () => {
-  const pool = bench.pool({ max: 1 })
-  const store = bench.store({ schema }, pool)
+  const pool = bench.createPool({ max: 1 })
+  const store = bench.createStore({ schema }, pool)
   const token = await acquireOrThrow(store, 'k', 'a')
-  await untilIdle(pool) // a pruning pass could deadlock with the drop
+  await waitForIdlePool(pool) // a pruning pass could deadlock with the drop
   await sql(`drop schema ${schema} cascade`)
   expect(await store.renew([{ key: 'k', claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'lost' }])
   expectRepairOf('holdfast_lease')
@@ -145,24 +145,24 @@ it('after the whole schema is dropped, a holder loses its lease at the renewal, 
 })
 
 it('a process that uses only known keys repairs an empty meta table too', async () => {
-  const first = bench.store({ schema })
+  const first = bench.createStore({ schema })
   await acquireOrThrow(first, 'k', 'a')
   await first.close()
   await sql(`delete from ${schema}.holdfast_lease_meta`)
-  await acquireOrThrow(bench.store({ schema }), 'k', 'a')
+  await acquireOrThrow(bench.createStore({ schema }), 'k', 'a')
   await waitUntil('the repair', () => repairs.length > 0)
   expectRepairOf('holdfast_lease_meta')
 })
 
 it('processes that install at the same time report nothing', async () => {
   const uses = Object.entries(FEATURES).filter(([name]) => name !== 'changes')
-  for (const [, use] of uses) await Promise.all(Array.from({ length: 5 }, () => use(bench.pool({ max: 1 }))()))
+  for (const [, use] of uses) await Promise.all(Array.from({ length: 5 }, () => use(bench.createPool({ max: 1 }))()))
   expect(repairs).toEqual([])
 })
 
 it('a first installation reports nothing if the store has already tested its wake-ups', async () => {
   // With one connection, the probe of the subscription ends before any statement misses the tables.
-  const store = bench.store({ schema }, bench.pool({ max: 1 }))
+  const store = bench.createStore({ schema }, bench.createPool({ max: 1 }))
   store.watch?.('k', { claim: 'a', signal: new AbortController().signal })
   await waitUntil('the tables', async () => (await tableNames()).length > 0)
   await acquireOrThrow(store, 'k', 'a')
@@ -174,9 +174,9 @@ it('tables of version 1 are upgraded without a report, and work with a limit aft
   for (const damage of ['select', 'drop table holdfast_lease_meta']) {
     const database = uniqueName('version_1')
     await sql(`create database ${database}`)
-    const pool = bench.pool({ max: 1 }, bench.server.url.replace(/postgres$/, database))
+    const pool = bench.createPool({ max: 1 }, bench.server.url.replace(/postgres$/, database))
     await pool.query(`${golden}; ${damage}`)
-    const store = bench.store({}, pool)
+    const store = bench.createStore({}, pool)
     await acquireOrThrow(store, 'k', 'a', { limit: 2 })
     await acquireOrThrow(store, 'k', 'b', { limit: 2 })
     expect(await store.acquire(makeAcquireRequest('k', 'c', { limit: 2, queue: { pollMs: 100 } }))).toMatchObject({
@@ -194,12 +194,12 @@ it.each([
 ])(
   'a table of %s from an earlier release is marked at its first use, so a later drop is reported',
   async (name, table) => {
-    const use = () => FEATURES[name]?.(bench.pool({ max: 1 }))()
+    const use = () => FEATURES[name]?.(bench.createPool({ max: 1 }))()
     const markers = () =>
       sql(
         `select oid::regproc::text as name from pg_proc where pronamespace = '${schema}'::regnamespace and proname ~ 'installed'`,
       )
-    const pool = bench.pool({ max: 1 })
+    const pool = bench.createPool({ max: 1 })
     await FEATURES[name]?.(pool)()
     await pool.query('select') // runs after the background work
     await sql(`drop function ${(await markers())[0]?.name}`)
@@ -212,11 +212,11 @@ it.each([
 )
 
 it('with migrate: false, the error is permanent and names the command', async () => {
-  const pool = bench.pool()
-  const store = bench.store({ schema, migrate: false }, pool)
+  const pool = bench.createPool()
+  const store = bench.createStore({ schema, migrate: false }, pool)
   const records = postgresRecords(pool, { schema, migrate: false })
   const expectError = async (call: Promise<unknown>, flags: string) =>
-    expect(await errorOf(call)).toMatchObject({
+    expect(await captureError(call)).toMatchObject({
       permanent: true,
       outcome: 'none',
       message: expect.stringContaining(`holdfast schema postgres ${flags}--schema ${schema}`),
@@ -229,7 +229,7 @@ it('with migrate: false, the error is permanent and names the command', async ()
   await expectError(store.acquire(makeAcquireRequest('k', 'a')), '')
   await expectError(store.inspect('k'), '')
   await expectError(records.inspect('k'), '--records ')
-  const tx = await bench.session()
+  const tx = await bench.connect()
   await tx.query('begin')
   await expectError(
     onceInTransaction(tx, records, { key: 'k', fingerprint: 'f' }, () => 1),
@@ -240,7 +240,7 @@ it('with migrate: false, the error is permanent and names the command', async ()
 })
 
 it('onceInTransaction repairs its table without a second connection', async () => {
-  const pool = bench.pool({ max: 1 })
+  const pool = bench.createPool({ max: 1 })
   await postgresRecords(pool, { schema }).install()
   await drop('holdfast_record')
   const tx = await pool.connect()
@@ -253,33 +253,33 @@ it('onceInTransaction repairs its table without a second connection', async () =
 })
 
 it("a fence's table is never created in the application's transaction", async () => {
-  const pool = bench.pool()
+  const pool = bench.createPool()
   const fence = postgresFence({ schema })
   await fence.install(pool)
   await drop('holdfast_fence')
-  const tx = await bench.session()
+  const tx = await bench.connect()
   await tx.query('begin')
-  expect(await errorOf(fence.admit(tx, makeGrant('k', 'a')))).toMatchObject({
+  expect(await captureError(fence.admit(tx, makeGrant('k', 'a')))).toMatchObject({
     permanent: true,
     message: expect.stringMatching(/fence.install.*holdfast schema postgres --fence/),
   })
   await tx.query('rollback')
   const failure = new Error('the work fails')
-  expect(await errorOf(fence.transaction(pool, makeGrant('k', 'a'), () => Promise.reject(failure)))).toBe(failure)
+  expect(await captureError(fence.transaction(pool, makeGrant('k', 'a'), () => Promise.reject(failure)))).toBe(failure)
   expect(await tableNames()).toEqual(['holdfast_fence'])
 })
 
 it('fence.install reports a repair', async () => {
-  await postgresFence({ schema }).install(bench.pool())
-  await postgresFence({ schema, table: 'second' }).install(bench.pool())
+  await postgresFence({ schema }).install(bench.createPool())
+  await postgresFence({ schema, table: 'second' }).install(bench.createPool())
   await drop('holdfast_fence')
-  await postgresFence({ schema }).install(bench.pool())
+  await postgresFence({ schema }).install(bench.createPool())
   expectRepairOf('holdfast_fence')
 })
 
 it('when the inbox of a change log is dropped, the position of a follower is gone, so it clears its cache', async () => {
   await sql(`create table items_${schema} (id int)`)
-  const log = await (postgresChanges(bench.pool(), { schema }) as ChangeSourceBackend).open([`items_${schema}`])
+  const log = await (postgresChanges(bench.createPool(), { schema }) as ChangeSourceBackend).open([`items_${schema}`])
   const position = await log.end()
   await sql(`insert into items_${schema} values (7)`)
   await drop('holdfast_changes')
@@ -290,11 +290,11 @@ it('doctor names dropped and emptied tables, and does not repair them', async ()
   const pool = await openPostgres(parsePostgresUrl(bench.server.url).target)
   onTestFinished(pool.end)
   const tables = async () =>
-    (await diagnosePostgres(pool, bench.store({ schema }, pool.client), { schema })).find(
+    (await diagnosePostgres(pool, bench.createStore({ schema }, pool.client), { schema })).find(
       ({ what }) => what === 'tables',
     )
   expect(await tables()).toMatchObject({ level: 'ok', read: 'not created yet' })
-  for (const use of Object.values(FEATURES)) await use(bench.pool({ max: 1 }))()
+  for (const use of Object.values(FEATURES)) await use(bench.createPool({ max: 1 }))()
   expect(await tables()).toMatchObject({ level: 'ok', read: 'none missing' })
   const dropped = ['holdfast_lease_waiter', 'holdfast_record', 'holdfast_fence', 'holdfast_journal', 'holdfast_changes']
   await drop(...dropped)

@@ -11,8 +11,8 @@ import {
   postgresRecords,
   postgresSchema,
 } from '../../../src/stores/postgres/index.js'
-import { printedSql, routinesAt } from '../../cli/doctor/routines.js'
-import { captureWarnings } from '../../core/printed.js'
+import { readAdvisedSql, readRoutineFindings } from '../../cli/doctor/routines.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { programPath } from '../../servers/programs.js'
 import { acquireOrThrow, PostgresFixture, uniqueName } from './harness.js'
 
@@ -23,7 +23,7 @@ async function database() {
   const name = uniqueName('install')
   await bench.server.sql(`create database ${name}`)
   const url = bench.server.url.replace(/postgres$/, name)
-  const owner = bench.pool({}, url)
+  const owner = bench.createPool({}, url)
   await owner.query(`create role ${name}; revoke create on schema public from public;
     do 'begin create role anon; exception when duplicate_object then null; end';
     alter default privileges grant select, insert, update, delete on tables to ${name}, anon;
@@ -35,7 +35,7 @@ async function database() {
     await step()
     return (await owner.query('select tag from ddl')).rows.map(({ tag }) => tag)
   }
-  return { url, owner, guest: bench.pool({ options: `-c role=${name}` }, url), ddlOf }
+  return { url, owner, guest: bench.createPool({ options: `-c role=${name}` }, url), ddlOf }
 }
 
 async function changeFunction(pool: pg.Pool, name: string): Promise<void> {
@@ -44,7 +44,7 @@ async function changeFunction(pool: pg.Pool, name: string): Promise<void> {
 }
 
 describe.each<[string, (pool: pg.Pool) => Promise<void>, string]>([
-  ['holdfast_lease', (pool) => bench.store({}, pool).install(), 'holdfast schema postgres'],
+  ['holdfast_lease', (pool) => bench.createStore({}, pool).install(), 'holdfast schema postgres'],
   ['holdfast_record', (pool) => postgresRecords(pool).install(), 'holdfast schema postgres --records'],
 ])('the installation of %s', (table, install, command) => {
   it('names the command if a privilege is missing, and runs no DDL once everything exists', async () => {
@@ -68,14 +68,14 @@ describe.each<[string, (pool: pg.Pool) => Promise<void>, string]>([
 
 it('install() adds a missing marker if it may, and a missing function', async () => {
   const { owner, guest, ddlOf } = await database()
-  await Promise.all([postgresRecords(owner).install(), bench.store({}, owner).install()])
+  await Promise.all([postgresRecords(owner).install(), bench.createStore({}, owner).install()])
   const { rows } = await owner.query("select proname from pg_proc where proname like 'holdfast%installed'")
   await owner.query(`drop function ${rows[0].proname}, holdfast_lease_v2_acquire`)
   await postgresRecords(guest).install()
   expect(await ddlOf(() => postgresRecords(owner).install())).toEqual(['CREATE FUNCTION'])
-  await expect(bench.store({}, guest).install()).rejects.toThrow('missing privileges')
-  await bench.store({}, owner).install()
-  await acquireOrThrow(bench.store({ migrate: false }, guest), 'k', 'a')
+  await expect(bench.createStore({}, guest).install()).rejects.toThrow('missing privileges')
+  await bench.createStore({}, owner).install()
+  await acquireOrThrow(bench.createStore({ migrate: false }, guest), 'k', 'a')
 })
 
 it('the second start of a journal and a change log runs no DDL', async () => {
@@ -93,51 +93,51 @@ it('the second start of a journal and a change log runs no DDL', async () => {
 
 it('only an install() of their owner replaces functions with another body or other settings', async () => {
   const [{ owner, guest, ddlOf }, printed] = [await database(), captureWarnings()]
-  await bench.store({}, owner).install()
+  await bench.createStore({}, owner).install()
   await changeFunction(owner, 'holdfast_lease_v2_has_room')
   await owner.query(
     `alter function holdfast_lease_v2_prune reset all; alter function holdfast_lease_v2_look set search_path = ''`,
   )
-  expect(await ddlOf(() => acquireOrThrow(bench.store({}, owner), 'k', 'a', { limit: 2 }))).toEqual([])
-  await bench.store({}, guest).install()
+  expect(await ddlOf(() => acquireOrThrow(bench.createStore({}, owner), 'k', 'a', { limit: 2 }))).toEqual([])
+  await bench.createStore({}, guest).install()
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_SCHEMA_OUTDATED.*has_room.*`holdfast schema postgres`/)])
-  expect(await ddlOf(() => bench.store({}, owner).install())).toEqual(['CREATE FUNCTION', 'CREATE FUNCTION'])
+  expect(await ddlOf(() => bench.createStore({}, owner).install())).toEqual(['CREATE FUNCTION', 'CREATE FUNCTION'])
 
   await changeFunction(owner, 'holdfast_lease_v2_has_room')
-  await Promise.all([1, 2, 3, 4].map(() => bench.store({}, owner).install()))
-  expect(await ddlOf(() => bench.store({}, owner).install())).toEqual([])
+  await Promise.all([1, 2, 3, 4].map(() => bench.createStore({}, owner).install()))
+  expect(await ddlOf(() => bench.createStore({}, owner).install())).toEqual([])
 })
 
 it('a function whose body the role may not read counts as current', async () => {
   const [{ owner, guest }, printed] = [await database(), captureWarnings()]
-  await bench.store({}, owner).install()
+  await bench.createStore({}, owner).install()
   await changeFunction(owner, 'holdfast_lease_v2_wake')
   await owner.query(
     'revoke select on pg_proc from public; grant select (oid, proname, pronamespace) on pg_proc to public',
   )
-  await bench.store({}, guest).install()
+  await bench.createStore({}, guest).install()
   expect(printed).toEqual([])
 })
 
 it('doctor names changed functions until its command has run, also from a file with CRLF', async () => {
   const { owner, url } = await database()
   const names = { schema: `it's -- "ours"`, table: 'a as b' }
-  await bench.store(names, owner).install()
+  await bench.createStore(names, owner).install()
   const { rowCount } = await owner.query("select from pg_proc where proname like 'a as b%'")
   expect(parseFunctions(postgresSchema(names))).toHaveLength(Number(rowCount))
   await postgresFence({ schema: names.schema }).install(owner)
   for (const name of ['a as b_v2_has_room', 'holdfast_fence']) await changeFunction(owner, name)
   const storeUrl = `${url}?holdfast.schema=${encodeURIComponent(names.schema)}&holdfast.table=a%20as%20b`
-  const before = await routinesAt(storeUrl)
+  const before = await readRoutineFindings(storeUrl)
   expect(before.findings).toMatchObject([
     { level: 'note', advice: expect.stringContaining(': a as b_v2_has_room. This is expected after upgrading') },
     { level: 'note', advice: expect.stringContaining(': holdfast_fence.') },
   ])
   for (const finding of before.findings) {
-    const input = (await printedSql(finding)).replaceAll('\n', '\r\n')
+    const input = (await readAdvisedSql(finding)).replaceAll('\n', '\r\n')
     execFileSync(programPath('psql'), ['-v', 'ON_ERROR_STOP=1', url], { input })
   }
-  expect(await routinesAt(storeUrl)).toMatchObject({
+  expect(await readRoutineFindings(storeUrl)).toMatchObject({
     code: before.code,
     findings: [{ read: 'up to date' }, { read: 'up to date' }],
   })

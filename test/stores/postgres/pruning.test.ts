@@ -3,7 +3,7 @@ import type pg from 'pg'
 import { expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { postgresRecords, postgresStore } from '../../../src/stores/postgres/index.js'
-import { pgPool } from './clients.js'
+import { createPgPool } from './clients.js'
 import { acquireOrThrow, PostgresFixture, uniqueName } from './harness.js'
 
 const bench = PostgresFixture.forSuite()
@@ -23,14 +23,14 @@ interface Feature {
 }
 
 async function fillRecords(table: string, rows = OLD): Promise<void> {
-  await postgresRecords(bench.pool(), { table }).install()
+  await postgresRecords(bench.createPool(), { table }).install()
   await addOldRecords(table, rows)
 }
 
 const FEATURES: Record<string, Feature> = {
   acquire: {
     async fill(table) {
-      await bench.store({ table }).install()
+      await bench.createStore({ table }).install()
       await bench.server.sql(
         `insert into ${table} (key, token) select 'old-' || n, n from generate_series(1, ${OLD}) n`,
       )
@@ -70,7 +70,7 @@ it.each(Object.entries(FEATURES))(
     await feature.fill(table)
     let starts = 0
     for (; starts < 80 && (await count(table, 'old-')) > OLD / 10; starts++) {
-      const pool = pgPool(bench.server.url, { max: 1 })
+      const pool = createPgPool(bench.server.url, { max: 1 })
       await feature.callOnce(pool, table, `new-${starts}`)
       await pool.end()
     }
@@ -82,7 +82,7 @@ it.each(Object.entries(FEATURES))(
 it('a pass over a big table of records deletes a bounded number of rows, and reads no more than a sample', async () => {
   const table = uniqueName('big')
   await fillRecords(table, 50_000)
-  const pool = bench.pool({ max: 1 })
+  const pool = bench.createPool({ max: 1 })
   // The statistics of an open transaction are exact.
   await pool.query('begin')
   await FEATURES.once?.callOnce(pool, table, 'new')
@@ -97,15 +97,15 @@ it('a pass over a big table of records deletes a bounded number of rows, and rea
 it('pruning skips a record that a transaction has locked', async () => {
   const table = uniqueName('locked')
   await fillRecords(table)
-  const locker = await bench.session()
+  const locker = await bench.connect()
   await locker.query(`begin; select from ${table} where key = 'old-1' for update`)
-  expect(await postgresRecords(bench.pool(), { table }).prune()).toBe(OLD - 1)
+  expect(await postgresRecords(bench.createPool(), { table }).prune()).toBe(OLD - 1)
   await locker.query('rollback')
 })
 
 it.each([0, 1, 30])('records that were analyzed with %i rows use the index after the table has grown', async (size) => {
-  const [table, pool] = [uniqueName('grown'), bench.pool({ max: 1 })]
-  const records = bench.closing(postgresRecords(pool, { table }))
+  const [table, pool] = [uniqueName('grown'), bench.createPool({ max: 1 })]
+  const records = bench.closeAfterSuite(postgresRecords(pool, { table }))
   const addLive = (count: number) =>
     pool.query(`insert into ${table} select md5(random()::text), 2, 'same', 'c', 'h', n, 1, false, 0, 2 ^ 52, '1'
       from generate_series(1, ${count}) n`)

@@ -5,37 +5,37 @@ import { type QuorumStoreOptions, quorumStore } from '../../../src/stores/quorum
 import { type RedisFence, redisFence, redisStore } from '../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import {
-  type Grant as Granting,
-  overlappingHolders,
-  overwritten,
-  type Period,
-  tokensThatFell,
-  type Written,
+  findOverlappingHolders,
+  findStaleWrites,
+  findTokenRegressions,
+  type TimedGrant as Granting,
+  type HoldingPeriod,
+  type RegisterWrite,
 } from '../../faults/checkers.js'
 import { RedisServer, realSleep, redisCli } from '../../servers/redis.js'
-import { type Connected, clientKind } from '../redis/clients.js'
+import { type ConnectedClient, getClientKind } from '../redis/clients.js'
 import { HOUR_MS, makeAcquireRequest } from '../redis/harness.js'
 import { connectAll, Masters } from './masters.js'
-import type { MakeQuorum } from './world.js'
+import type { QuorumFactory } from './virtual-quorum.js'
 
 /** Options of a client whose TTL and timeouts never pass during a test. */
-export const PATIENT = { closeStore: false, ttlMs: HOUR_MS, callTimeoutMs: 60_000 } as const
+export const LONG_TIMEOUTS = { closeStore: false, ttlMs: HOUR_MS, callTimeoutMs: 60_000 } as const
 
 /** The connections of one process: a proxy and a store for each node. */
-export interface Reach {
+export interface QuorumConnection {
   readonly store: LeaseStore
   readonly nodes: readonly LeaseStore[]
   readonly proxies: readonly TcpProxy[]
 }
 
 /** Masters and their connections for the tests of one `describe`. All are closed afterwards. */
-export class Quorums {
+export class QuorumFixture {
   #masters: Masters | undefined
   readonly #closing: (() => unknown)[] = []
 
   /** `count` masters for all tests of this `describe`. */
-  static forSuite(count: number): Quorums {
-    const quorums = new Quorums()
+  static forSuite(count: number): QuorumFixture {
+    const quorums = new QuorumFixture()
     beforeAll(async () => {
       quorums.#masters = await Masters.start(count)
     })
@@ -55,10 +55,10 @@ export class Quorums {
    * A quorum over all masters (or those of `ports`), each behind a proxy. The node timeout is long, for busy machines:
    * tests of the timeout set their own.
    */
-  async reach(options: QuorumStoreOptions = {}, ports = this.masters.ports, make: MakeQuorum = quorumStore) {
+  async connect(options: QuorumStoreOptions = {}, ports = this.masters.ports, make: QuorumFactory = quorumStore) {
     const proxies = await Promise.all(ports.map((port) => tcpProxy({ port })))
     const connected = await connectAll(
-      clientKind('ioredis 6'),
+      getClientKind('ioredis 6'),
       proxies.map(({ port }) => port),
     )
     const nodes = connected.map(({ client }) => redisStore(client))
@@ -68,12 +68,12 @@ export class Quorums {
       await Promise.all(connected.map(({ close }) => close()))
       await Promise.all(proxies.map((proxy) => proxy.close()))
     })
-    return { store, nodes, proxies } satisfies Reach
+    return { store, nodes, proxies } satisfies QuorumConnection
   }
 
   /** Stores on the masters without proxies, for reading their records. */
-  async straight(ports = this.masters.ports): Promise<LeaseStore[]> {
-    const connected = await connectAll(clientKind('ioredis 6'), ports)
+  async connectDirectly(ports = this.masters.ports): Promise<LeaseStore[]> {
+    const connected = await connectAll(getClientKind('ioredis 6'), ports)
     this.#closing.push(() => Promise.all(connected.map(({ close }) => close())))
     return connected.map(({ client }) => redisStore(client))
   }
@@ -82,10 +82,10 @@ export class Quorums {
 /** Two registers on a separate server: one behind a fence, and one that accepts every write. */
 export class Registers {
   readonly #server: RedisServer
-  readonly #connected: Connected
+  readonly #connected: ConnectedClient
   readonly #fence: RedisFence
 
-  private constructor(server: RedisServer, connected: Connected) {
+  private constructor(server: RedisServer, connected: ConnectedClient) {
     this.#server = server
     this.#connected = connected
     this.#fence = redisFence(connected.client)
@@ -93,7 +93,7 @@ export class Registers {
 
   static async start(): Promise<Registers> {
     const server = await RedisServer.start()
-    const registers = new Registers(server, await clientKind('ioredis 6').standalone(server.port))
+    const registers = new Registers(server, await getClientKind('ioredis 6').standalone(server.port))
     await registers.#fence.install()
     return registers
   }
@@ -107,8 +107,8 @@ export class Registers {
   }
 
   /** The writes, in order. */
-  async written(key: string): Promise<Written[]> {
-    const all: Written[] = []
+  async readWrites(key: string): Promise<RegisterWrite[]> {
+    const all: RegisterWrite[] = []
     for (const register of ['plain', 'fenced']) {
       const lines = (await redisCli(this.#server.port, 'lrange', `${register} of ${key}`, '0', '-1')).split('\n')
       for (const line of lines.filter(Boolean)) {
@@ -126,20 +126,20 @@ export class Registers {
 }
 
 /** The history of one key in several processes, for the checkers. */
-export interface Work {
-  readonly periods: Period[]
+export interface LeaseHistory {
+  readonly periods: HoldingPeriod[]
   readonly grants: Granting[]
   /** The tokens of leases that ended before their write was answered. Only the fence orders such a write. */
   readonly lateTokens: number[]
 }
 
 /** Acquires the key repeatedly until the signal aborts, writes under it, and notes when the lease was valid. */
-export async function workOn(
+export async function runLeaseWorker(
   key: string,
   holder: string,
   store: LeaseStore,
   registers: Registers,
-  work: Work,
+  work: LeaseHistory,
   signal: AbortSignal,
   options: { ttlMs: number; holdMs: number },
 ): Promise<void> {
@@ -170,25 +170,25 @@ export async function workOn(
 }
 
 /** Checks that leases did not overlap, that tokens rose, and that the fence admitted no smaller token. */
-export async function expectSound(key: string, work: Work, registers: Registers): Promise<void> {
+export async function expectSafeHistory(key: string, work: LeaseHistory, registers: Registers): Promise<void> {
   const { periods, grants, lateTokens } = work
-  expect(overlappingHolders(periods)).toEqual([])
-  expect(tokensThatFell(grants)).toEqual([])
-  const written = await registers.written(key)
-  expect(overwritten(written, 'fenced')).toEqual([])
+  expect(findOverlappingHolders(periods)).toEqual([])
+  expect(findTokenRegressions(grants)).toEqual([])
+  const written = await registers.readWrites(key)
+  expect(findStaleWrites(written, 'fenced')).toEqual([])
   const inTime = written.filter(({ token }) => !lateTokens.includes(token))
-  expect(overwritten(inTime, 'plain')).toEqual([])
+  expect(findStaleWrites(inTime, 'plain')).toEqual([])
 }
 
 /** Acquires a key that must be free. Gives the token. */
-export async function granted(store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<number> {
+export async function acquireOrThrow(store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<number> {
   const answer = await store.acquire(makeAcquireRequest(key, claim, { ttlMs }))
   if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
   return answer.token
 }
 
 /** The claims that the nodes keep for a key, by index. */
-export const claimsOf = (nodes: readonly LeaseStore[], key: string): Promise<(string | undefined)[]> =>
+export const readClaims = (nodes: readonly LeaseStore[], key: string): Promise<(string | undefined)[]> =>
   Promise.all(
     nodes.map(async (node) => {
       const record = await node.inspect(key)

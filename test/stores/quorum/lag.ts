@@ -5,7 +5,7 @@ import { type Fault, faultyStore } from '../../../src/testing/index.js'
 const LAG_MS_MAX = 20
 
 /** Delays half of the requests and responses. Requests therefore overtake each other, as on a pool of connections. */
-export function lagging(node: LeaseStore, clock: Clock, random: Random): LeaseStore {
+export function withRandomLag(node: LeaseStore, clock: Clock, random: Random): LeaseStore {
   const delayMs = (): number => LAG_MS_MAX * random.unit() ** 2
   const faults = (): Fault => ({
     ...(random.unit() < 0.5 && { delayBeforeMs: delayMs() }),

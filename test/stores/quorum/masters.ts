@@ -1,7 +1,7 @@
 // Independent Redis masters, as the nodes of a quorum in production.
 
 import { RedisServer } from '../../servers/redis.js'
-import type { ClientKind, Connected } from '../redis/clients.js'
+import type { ClientKind, ConnectedClient } from '../redis/clients.js'
 
 /** Independent masters. */
 export class Masters {
@@ -35,5 +35,5 @@ export class Masters {
   }
 }
 
-export const connectAll = (kind: ClientKind, ports: readonly number[]): Promise<Connected[]> =>
+export const connectAll = (kind: ClientKind, ports: readonly number[]): Promise<ConnectedClient[]> =>
   Promise.all(ports.map((port) => kind.standalone(port)))

@@ -7,7 +7,7 @@ import type { RedisClient } from '../../../src/stores/redis/index.js'
 import type { RedisCluster, RedisReplication } from '../../servers/redis.js'
 
 /** A connected client. */
-export interface Connected {
+export interface ConnectedClient {
   readonly client: RedisClient
   close(): Promise<void> | void
 }
@@ -20,14 +20,14 @@ export interface ClientKind {
     cluster(cluster: Pick<RedisCluster, 'ports'>, options?: object): RedisClient
     sentinel(replication: { readonly name: string; readonly sentinelPorts: readonly number[] }): RedisClient
   }
-  standalone(port: number, user?: { username: string; password: string }): Promise<Connected>
-  cluster(cluster: Pick<RedisCluster, 'ports'>): Promise<Connected>
-  sentinel(replication: RedisReplication): Promise<Connected>
+  standalone(port: number, user?: { username: string; password: string }): Promise<ConnectedClient>
+  cluster(cluster: Pick<RedisCluster, 'ports'>): Promise<ConnectedClient>
+  sentinel(replication: RedisReplication): Promise<ConnectedClient>
   /**
    * Sends the connection for wake-ups to another port, in a Cluster and through Sentinel to one for each node.
    * `received` is called for each message on it.
    */
-  listenThrough(client: RedisClient, port: number | ReadonlyMap<number, number>, received?: () => void): void
+  routeWakeUpsThrough(client: RedisClient, port: number | ReadonlyMap<number, number>, received?: () => void): void
 }
 
 const quiet = () => {}
@@ -84,7 +84,7 @@ const ioredis = (name: string, Redis: typeof Redis6, Cluster: typeof Cluster6): 
     client.on('error', quiet)
     return { client, close: () => client.disconnect() }
   },
-  listenThrough(client, port, received = quiet) {
+  routeWakeUpsThrough(client, port, received = quiet) {
     const more = ([first, second]: unknown[]): unknown[] =>
       typeof port === 'number'
         ? [{ ...(first as object), port }]
@@ -131,7 +131,7 @@ const nodeRedis = (name: string, driver: typeof nodeRedis6): ClientKind => ({
     await client.connect()
     return { client, close: () => client.destroy() }
   },
-  listenThrough(client, port, received = quiet) {
+  routeWakeUpsThrough(client, port, received = quiet) {
     if ('getMasterNode' in client && typeof port !== 'number') {
       // Through Sentinel the store duplicates the client of the primary.
       const sentinel = client as unknown as { _execute: Execute }
@@ -139,7 +139,7 @@ const nodeRedis = (name: string, driver: typeof nodeRedis6): ClientKind => ({
       sentinel._execute = (readonly, work) =>
         execute(readonly, (primary) => {
           const nodePort = primary.options?.socket?.port ?? 0
-          this.listenThrough(primary, port.get(nodePort) ?? nodePort, received)
+          this.routeWakeUpsThrough(primary, port.get(nodePort) ?? nodePort, received)
           return work(primary)
         })
       return
@@ -167,7 +167,7 @@ export const clientKinds: readonly ClientKind[] = [
   nodeRedis('node-redis 5', nodeRedis5 as unknown as typeof nodeRedis6),
 ]
 
-export function clientKind(name: string): ClientKind {
+export function getClientKind(name: string): ClientKind {
   const found = clientKinds.find((kind) => kind.name === name)
   if (found === undefined) throw new Error(`no client ${name}`)
   return found
@@ -177,7 +177,7 @@ export function clientKind(name: string): ClientKind {
  * A client that sends each command twice and gives the second answer, as after a connection that broke before the
  * first.
  */
-export async function repeatingClient(port: number): Promise<Connected> {
+export async function connectRepeatingClient(port: number): Promise<ConnectedClient> {
   const client = new Redis6({ host, port }).on('error', quiet)
   const repeating: RedisClient = {
     status: client.status,

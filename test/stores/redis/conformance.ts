@@ -2,20 +2,20 @@
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { redisStore } from '../../../src/stores/redis/index.js'
 import { realSleep } from '../../servers/redis.js'
-import { conformanceOnServer } from '../../testing/conformance/on-server.js'
-import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
-import type { Connected } from './clients.js'
+import { defineServerConformanceTests } from '../../testing/conformance/on-server.js'
+import { extendedConformance } from '../../testing/conformance/renewed-ttl.js'
+import type { ConnectedClient } from './clients.js'
 
-export function redisConformance<Servers extends { stop(): Promise<void> }>(
+export function defineConformanceTests<Servers extends { stop(): Promise<void> }>(
   name: string,
   start: () => Promise<Servers>,
-  connect: (servers: Servers) => Promise<Connected>,
-  cases = ownConformance,
+  connect: (servers: Servers) => Promise<ConnectedClient>,
+  cases = extendedConformance,
 ): void {
   vi.setConfig({ maxConcurrency: 40 })
   describe.concurrent(name, () => {
     let servers: Servers
-    let connected: Connected
+    let connected: ConnectedClient
     let prefixes = 0
     beforeAll(async () => {
       servers = await start()
@@ -25,7 +25,7 @@ export function redisConformance<Servers extends { stop(): Promise<void> }>(
       await connected?.close()
       await servers?.stop()
     })
-    conformanceOnServer({
+    defineServerConformanceTests({
       name,
       create() {
         const prefix = `case ${prefixes++}:` // since prune() forgets all keys of a store

@@ -9,7 +9,7 @@ import {
 } from '../../../src/stores/redis/index.js'
 import { openCache } from '../../cache/helpers.js'
 import { isRedis6, RedisCluster, redisCli, waitUntil } from '../../servers/redis.js'
-import { sectionWith } from '../page-section.js'
+import { readDocSection } from '../page-section.js'
 import { clientKinds } from './clients.js'
 import { acquireOrThrow, HOUR_MS, RedisFixture, uniqueName } from './harness.js'
 
@@ -22,7 +22,7 @@ afterAll(() => cluster?.stop())
 
 /** The page's basic list of ACL rules, and on request those in its sentence about a Cluster. */
 async function documentedRules(page: string, isCluster: boolean): Promise<string[]> {
-  const sentences = sectionWith(page, '+evalsha').split(/\.\s|\n\n/)
+  const sentences = readDocSection(page, '+evalsha').split(/\.\s|\n\n/)
   const rulesNear = (text: string): string[] =>
     sentences
       .filter((sentence) => sentence.includes(text))

@@ -8,7 +8,7 @@ import { type RedisClient, type RedisStoreOptions, redisStore } from '../../../s
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import { isRedis6, RedisServer, waitUntil } from '../../servers/redis.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest } from '../shared/requests.js'
-import { type ClientKind, type Connected, clientKind } from './clients.js'
+import { type ClientKind, type ConnectedClient, getClientKind } from './clients.js'
 
 export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
@@ -17,7 +17,7 @@ let names = 0
 export const uniqueName = (what = 'key') => `${what}-${++names}`
 
 /** Acquires a new key with a short ttl. If a quorum answers too late for that ttl, another key is taken. */
-export const grantedBriefly = (store: LeaseStore, claim: string, ttlMs: number) =>
+export const acquireShortLease = (store: LeaseStore, claim: string, ttlMs: number) =>
   waitUntil('a grant within its ttl', async () => {
     const key = uniqueName()
     const token = await acquireOrThrow(store, key, claim, { ttlMs }).catch(() => undefined)
@@ -73,21 +73,21 @@ export class RedisFixture {
   }
 
   /** Closes something after the tests. */
-  closing<T extends { close(): unknown }>(thing: T): T {
+  closeAfterSuite<T extends { close(): unknown }>(thing: T): T {
     this.#closing.push(() => thing.close())
     return thing
   }
 
-  async client(kind: ClientKind = clientKind('ioredis 6'), port = this.port): Promise<Connected['client']> {
-    return this.closing(await kind.standalone(port)).client
+  async connect(kind: ClientKind = getClientKind('ioredis 6'), port = this.port): Promise<ConnectedClient['client']> {
+    return this.closeAfterSuite(await kind.standalone(port)).client
   }
 
-  async store(options: RedisStoreOptions = {}, kind?: ClientKind): Promise<ReturnType<typeof redisStore>> {
-    return this.closing(redisStore(await this.client(kind), options))
+  async createStore(options: RedisStoreOptions = {}, kind?: ClientKind): Promise<ReturnType<typeof redisStore>> {
+    return this.closeAfterSuite(redisStore(await this.connect(kind), options))
   }
 
-  async proxy(): Promise<TcpProxy> {
-    return this.closing(await tcpProxy({ port: this.port }))
+  async startProxy(): Promise<TcpProxy> {
+    return this.closeAfterSuite(await tcpProxy({ port: this.port }))
   }
 
   async close(): Promise<void> {
@@ -97,7 +97,7 @@ export class RedisFixture {
 }
 
 /** The error for a command that a script may not run. On Redis 6, it can lack the advice, and quotes the server. */
-export const forbiddenInScript = async () => ({
+export const makeScriptAclErrorMatcher = async () => ({
   outcome: 'none',
   message: expect.stringMatching(
     (await isRedis6()) ? /The user executing the script can't/ : /the ACL needs \+evalsha/,

@@ -1,7 +1,7 @@
 // Counts the resources that a Redis server holds for its clients.
 import { redisCli } from '../../servers/redis.js'
 
-export async function resourcesOf(port: number): Promise<Record<string, number>> {
+export async function countServerResources(port: number): Promise<Record<string, number>> {
   const info = await redisCli(port, 'info')
   const field = (name: string) => new RegExp(`^${name}:(\\d+)`, 'm').exec(info)?.[1]
   return {

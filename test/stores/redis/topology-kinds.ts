@@ -2,6 +2,6 @@
 import { type ClientKind, clientKinds } from './clients.js'
 
 /** The clients for the long tests on a Cluster or through Sentinel. The older versions join them in a soak run. */
-export const topologyKinds: readonly ClientKind[] = clientKinds.filter(
+export const topologyClientKinds: readonly ClientKind[] = clientKinds.filter(
   ({ name }) => name.endsWith(' 6') || process.env.HOLDFAST_SOAK === '1',
 )

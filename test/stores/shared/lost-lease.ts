@@ -1,7 +1,7 @@
 // Loses a lease to a fault on a real server, without waiting for its TTL.
 import { createLeases, type LeaseStore } from '../../../src/index.js'
-import { captureWarnings } from '../../core/printed.js'
-import { skippingClock } from '../../servers/skipping-clock.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
+import { createSkippingClock } from '../../servers/skipping-clock.js'
 import { waitUntil } from '../../servers/waiting.js'
 
 const TTL_MS = 3_600_000
@@ -15,7 +15,7 @@ export async function loseLease(
   failsBy: 'timeout' | 'error',
   fault: () => unknown,
 ): Promise<{ outcome: unknown; warning: string | undefined }> {
-  const [clock, printed] = [skippingClock(), captureWarnings()]
+  const [clock, printed] = [createSkippingClock(), captureWarnings()]
   let outcome: unknown
   const leases = createLeases({
     store,
@@ -43,7 +43,7 @@ export async function loseLease(
   return { outcome, warning: printed.find((line) => line.startsWith('HOLDFAST_LEASE_LOST')) }
 }
 
-export const fullPool = (library: string): RegExp =>
+export const fullPoolWarning = (library: string): RegExp =>
   new RegExp(`a renewal.* the ${library} pool had no free connection: .* give Holdfast its own pool`)
 
-export const NO_RESPONSE = 'did not respond to a renewal within 2000 ms; check that it is reachable'
+export const NO_RESPONSE_WARNING = 'did not respond to a renewal within 2000 ms; check that it is reachable'

@@ -20,15 +20,19 @@ type Counts = Readonly<Record<string, number>>
 
 interface Subject {
   /** Called twice. Each store needs its own connections, as in a separate process. The workload closes the stores. */
-  open(): LeaseStore | Promise<LeaseStore>
+  createStore(): LeaseStore | Promise<LeaseStore>
   /** Asks the server for the number of each resource. */
-  count(): Counts | Promise<Counts>
+  countResources(): Counts | Promise<Counts>
   /** The resources whose bound differs from `RESOURCES_MAX`. */
   readonly bounds?: Counts
 }
 
 /** Runs the workload on two clients, and checks the counts before the clients close. */
-export async function expectBoundedResources({ open, count, bounds = {} }: Subject): Promise<void> {
+export async function expectBoundedResources({
+  createStore: open,
+  countResources: count,
+  bounds = {},
+}: Subject): Promise<void> {
   const onWaiting = new Map<string, () => void>()
   const store = await open()
   const holder = createLeases({ store: await open(), ...TIMES, onEvent() {} })

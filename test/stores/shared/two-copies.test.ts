@@ -19,7 +19,7 @@ import { MysqlServer } from '../../servers/mysql.js'
 import { NatsServer } from '../../servers/nats.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
-import { mount } from '../kubernetes/harness.js'
+import { mountServiceAccount } from '../kubernetes/harness.js'
 
 const other = (folder: string) => createRequire(import.meta.url)(`../../../dist/commonjs/${folder}/index.js`)
 
@@ -55,7 +55,7 @@ const STORES: Record<string, () => Promise<unknown[]>> = {
   async kubernetes() {
     const server = await started(KubernetesServer.start())
     const namespace = await server.namespace()
-    return [closing(mount(server, namespace), (it) => it.remove()).api, { namespace: namespace.name }]
+    return [closing(mountServiceAccount(server, namespace), (it) => it.remove()).api, { namespace: namespace.name }]
   },
 }
 

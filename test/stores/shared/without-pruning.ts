@@ -3,7 +3,7 @@ import { onTestFinished, vi } from 'vitest'
 import { Pruner } from '../../../src/stores/shared/pruning.js'
 
 /** No store starts a pass until the test ends. */
-export function withoutPruning(): void {
+export function disablePruning(): void {
   const counting = vi.spyOn(Pruner.prototype, 'countWrite').mockReturnValue()
   onTestFinished(() => counting.mockRestore())
 }

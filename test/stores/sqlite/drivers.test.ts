@@ -5,9 +5,9 @@ import { fileURLToPath } from 'node:url'
 import { beforeAll, describe, it } from 'vitest'
 import type { SqliteDatabaseClass } from '../../../src/stores/sqlite/index.js'
 import { busyCases } from './driver/busy-cases.js'
-import { offsetCases } from './driver/clock-offset-cases.js'
+import { clockOffsetCases } from './driver/clock-offset-cases.js'
 import { healingCases } from './driver/healing-cases.js'
-import { checkClients, loadDriver, newerNode } from './drivers.js'
+import { expectClientsInstalled, loadDriver, NEWER_NODE_PATH } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
 import { runCase } from './harness.js'
 import { fastPathCases } from './leases/fast-path-cases.js'
@@ -19,7 +19,7 @@ const suites = [
   ['refused as busy', busyCases],
   ['fence', fenceCases],
   ['healing', healingCases],
-  ['offset', offsetCases],
+  ['offset', clockOffsetCases],
   ['pruning', pruningCases],
   ['fast path', fastPathCases],
 ] as const
@@ -37,11 +37,11 @@ describe.each(['libsql', '@photostructure/sqlite', 'better-sqlite3'] as const)('
 describe('node:sqlite', () => {
   const failures = new Map<string, string>()
   beforeAll(() => {
-    checkClients()
+    expectClientsInstalled()
     const program = fileURLToPath(new URL('./run-cases.ts', import.meta.url))
     const loader = createRequire(import.meta.url).resolve('tsx')
     const args = ['--no-warnings', '--import', loader, program, 'node:sqlite']
-    const { stdout, stderr, status } = spawnSync(newerNode, args, { encoding: 'utf8' })
+    const { stdout, stderr, status } = spawnSync(NEWER_NODE_PATH, args, { encoding: 'utf8' })
     if (status !== 0) throw new Error(`the cases did not run: ${stderr}`)
     for (const [name, failure] of JSON.parse(stdout) as [string, string][]) failures.set(name, failure)
   })

@@ -12,16 +12,17 @@ export type DriverName = 'libsql' | '@photostructure/sqlite' | 'better-sqlite3' 
 const clients = fileURLToPath(new URL('../../clients', import.meta.url))
 
 /** A Node that has `node:sqlite`. */
-export const newerNode = join(clients, 'node_modules/.bin/node')
+export const NEWER_NODE_PATH = join(clients, 'node_modules/.bin/node')
 
 /** Fails with the command that installs what is missing. */
-export function checkClients(): void {
-  for (const path of [newerNode, join(clients, 'node_modules/better-sqlite3')]) {
+export function expectClientsInstalled(): void {
+  for (const path of [NEWER_NODE_PATH, join(clients, 'node_modules/better-sqlite3')]) {
     if (!existsSync(path))
       throw new Error(`the clients of these tests are not installed: run npm ci --prefix ${clients}`)
   }
-  const { stdout } = spawnSync(newerNode, ['--version'], { encoding: 'utf8' })
-  if (!/^v2[2-9]/.test(stdout)) throw new Error(`${newerNode} must be Node 22 or newer: run npm ci --prefix ${clients}`)
+  const { stdout } = spawnSync(NEWER_NODE_PATH, ['--version'], { encoding: 'utf8' })
+  if (!/^v2[2-9]/.test(stdout))
+    throw new Error(`${NEWER_NODE_PATH} must be Node 22 or newer: run npm ci --prefix ${clients}`)
 }
 
 /** The class of a driver. `node:sqlite` only under the newer Node. */
@@ -29,7 +30,7 @@ export async function loadDriver(name: DriverName): Promise<SqliteDatabaseClass>
   if (name === 'libsql') return createRequire(import.meta.url)('libsql')
   if (name === '@photostructure/sqlite') return createRequire(import.meta.url)(name).DatabaseSync
   if (name === 'better-sqlite3') {
-    checkClients()
+    expectClientsInstalled()
     return createRequire(join(clients, 'package.json'))('better-sqlite3')
   }
   const { DatabaseSync } = await import(/* @vite-ignore */ name)

@@ -14,23 +14,23 @@ import {
   sqliteStore,
 } from '../../../src/stores/sqlite/index.js'
 
-export interface Case {
+export interface SqliteCase {
   readonly name: string
-  run(fixture: Fixture): Promise<void> | void
+  run(fixture: SqliteFixture): Promise<void> | void
 }
 
 /** A temporary folder for one case. Its stores and connections are closed afterwards. */
-export interface Fixture {
+export interface SqliteFixture {
   readonly Database: SqliteDatabaseClass
   readonly folder: string
   readonly path: string
   /** Opens the store of `path`, or as the options say. */
-  open(options?: Partial<SqliteStoreOptions>): SqliteStore
+  createStore(options?: Partial<SqliteStoreOptions>): SqliteStore
   /** Another program's connection to the same file. */
-  raw(path?: string): SqliteDatabase
+  connect(path?: string): SqliteDatabase
 }
 
-export async function runCase(one: Case, Database: SqliteDatabaseClass): Promise<void> {
+export async function runCase(one: SqliteCase, Database: SqliteDatabaseClass): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-sqlite-'))
   const path = join(folder, 'leases.db')
   const stores: SqliteStore[] = []
@@ -40,12 +40,12 @@ export async function runCase(one: Case, Database: SqliteDatabaseClass): Promise
       Database,
       folder,
       path,
-      open(options = {}) {
+      createStore(options = {}) {
         const store = sqliteStore({ path, Database, ...options })
         stores.push(store)
         return store
       },
-      raw(of = path) {
+      connect(of = path) {
         const db = new Database(of)
         connections.push(db)
         return db
@@ -59,7 +59,7 @@ export async function runCase(one: Case, Database: SqliteDatabaseClass): Promise
 }
 
 /** A case that hangs fails, also where no test runner watches over it. */
-async function inTime(one: Case, fixture: Fixture): Promise<void> {
+async function inTime(one: SqliteCase, fixture: SqliteFixture): Promise<void> {
   let timer: NodeJS.Timeout | undefined
   const late = new Promise<never>((_, reject) => {
     timer = setTimeout(() => reject(new Error(`not done within ${CASE_MS} ms`)), CASE_MS)
@@ -74,14 +74,14 @@ async function inTime(one: Case, fixture: Fixture): Promise<void> {
 const CASE_MS = 50_000
 
 /** Matches a StoreError with the outcome `none` and this message. */
-export const notApplied = (pattern: RegExp) => (error: unknown) => {
+export const matchNotApplied = (pattern: RegExp) => (error: unknown) => {
   assert.ok(error instanceof StoreError, String(error))
   assert.equal(error.outcome, 'none')
   assert.match(error.message, pattern)
   return true
 }
 
-export const request = (key: string, claim: string, more: Partial<AcquireRequest> = {}): AcquireRequest => ({
+export const makeAcquireRequest = (key: string, claim: string, more: Partial<AcquireRequest> = {}): AcquireRequest => ({
   key,
   claim,
   holder: `holder of ${claim}`,
@@ -89,7 +89,7 @@ export const request = (key: string, claim: string, more: Partial<AcquireRequest
   ...more,
 })
 
-export const grantOf = (key: string, claim: string, token = 1): Grant => ({
+export const makeGrant = (key: string, claim: string, token = 1): Grant => ({
   key,
   claim,
   token,
@@ -116,7 +116,7 @@ export async function waitUntil(condition: () => boolean | Promise<boolean>, wit
 }
 
 /** The longest time for which timers could not fire while `run` went on. */
-export async function longestBlockMs(run: () => Promise<unknown>): Promise<number> {
+export async function measureLongestBlockMs(run: () => Promise<unknown>): Promise<number> {
   let lastMs = performance.now()
   let longestMs = 0
   const measure = () => {
@@ -134,7 +134,7 @@ export async function longestBlockMs(run: () => Promise<unknown>): Promise<numbe
  * A driver whose statements can be made to fail. `failing` gets the text of a statement about to run, and throws or
  * not.
  */
-export function faultyDriver(Database: SqliteDatabaseClass, failing: (sql: string) => void): SqliteDatabaseClass {
+export function createFaultyDriver(Database: SqliteDatabaseClass, failing: (sql: string) => void): SqliteDatabaseClass {
   return class extends Database {
     override prepare(sql: string) {
       const statement = super.prepare(sql)
@@ -154,5 +154,5 @@ export function faultyDriver(Database: SqliteDatabaseClass, failing: (sql: strin
 }
 
 /** An error as the drivers throw it. */
-export const driverError = (message: string, code: string, errcode: number): Error =>
+export const makeDriverError = (message: string, code: string, errcode: number): Error =>
   Object.assign(new Error(message), { code, errcode })

@@ -2,7 +2,7 @@
 // each case its name and what went wrong, as JSON.
 
 import { busyCases } from './driver/busy-cases.js'
-import { offsetCases } from './driver/clock-offset-cases.js'
+import { clockOffsetCases } from './driver/clock-offset-cases.js'
 import { healingCases } from './driver/healing-cases.js'
 import { type DriverName, loadDriver } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
@@ -21,7 +21,7 @@ for (const [suite, cases] of [
   ['refused as busy', busyCases],
   ['fence', fenceCases],
   ['healing', healingCases],
-  ['offset', offsetCases],
+  ['offset', clockOffsetCases],
   ['pruning', pruningCases],
   ['fast path', fastPathCases],
 ] as const) {

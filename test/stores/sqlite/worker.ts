@@ -5,7 +5,7 @@ import { systemRandom } from '../../../src/core/random.js'
 import { type SqliteStore, sqliteStore } from '../../../src/stores/sqlite/index.js'
 import { type DriverName, loadDriver } from './drivers.js'
 
-export interface Task {
+export interface WorkerTask {
   readonly driver: DriverName
   readonly path: string
   readonly job: 'open' | 'contend' | 'write' | 'end' | 'unwritable'
@@ -13,7 +13,7 @@ export interface Task {
   readonly rounds: number
 }
 
-const task: Task = JSON.parse(process.argv[2] ?? '')
+const task: WorkerTask = JSON.parse(process.argv[2] ?? '')
 const say = (value: unknown) => process.stdout.write(`${JSON.stringify(value)}\n`)
 const request = (key: string) => ({ key, claim: systemRandom.claim(), holder: task.name, ttlMs: 30_000 })
 

@@ -3,7 +3,7 @@ import { beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { ClosedError, DrainTimeoutError, noRetry, StoreError } from '../../../src/index.js'
 import { isLeaderClaim } from '../../../src/protocol/claims.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
 let cluster: Cluster
@@ -26,17 +26,17 @@ it.each(['stop', 'close'])('after %s, the next candidate leads within three roun
   await cluster.advance(100_000)
   expect([first.task.lease?.held, second.task.lease]).toEqual([true, undefined])
   const stopped = how === 'stop' ? first.task.stop() : first.leases.close()
-  const tookMs = await cluster.until(() => second.task.lease)
+  const tookMs = await cluster.advanceUntil(() => second.task.lease)
   expect(tookMs).toBeGreaterThan(3_300)
   expect(tookMs).toBeLessThan(3_306)
-  await cluster.finish(stopped)
+  await cluster.advanceUntilSettled(stopped)
   expect(first.process.keepsAlive).toBe(false)
   expect(cluster.events('work-failed')).toEqual([])
 })
 
 it('closing a waiting candidate is silent, and a closed client starts no election', async () => {
   const [, second] = [await candidate(), await candidate()]
-  await cluster.finish(second.leases.close())
+  await cluster.advanceUntilSettled(second.leases.close())
   expect(second.process.keepsAlive).toBe(false)
   expect(cluster.events('work-failed')).toEqual([])
   expect(() => second.leases.elect('mailer', untilAborted)).toThrow(ClosedError)
@@ -52,7 +52,7 @@ it('a crashed leader is replaced after one ttl, also if the client has noRetry a
   const first = await candidate()
   const second = await candidate(0, cluster.start({ retry: noRetry, waitMs: 0 }))
   first.process.crash()
-  await cluster.until(() => second.task.lease)
+  await cluster.advanceUntil(() => second.task.lease)
   expect(cluster.time.nowMs).toBeCloseTo(30_000, -2)
   expect(cluster.events('work-failed')).toEqual([])
 })
@@ -60,17 +60,17 @@ it('a crashed leader is replaced after one ttl, also if the client has noRetry a
 it('a frozen leader stops when it wakes up, and becomes a candidate again', async () => {
   const [first, second] = [await candidate(), await candidate()]
   first.process.pause()
-  await cluster.until(() => second.task.lease)
+  await cluster.advanceUntil(() => second.task.lease)
   first.process.resume()
-  await cluster.until(() => first.task.lease === undefined, 1)
-  await cluster.finish(second.task.stop())
-  await cluster.until(() => first.task.lease?.held, 1_100)
+  await cluster.advanceUntil(() => first.task.lease === undefined, 1)
+  await cluster.advanceUntilSettled(second.task.stop())
+  await cluster.advanceUntil(() => first.task.lease?.held, 1_100)
 })
 
 it('a leader that is cut off stops before the next one starts, and reports the outage once a minute', async () => {
   const [first, second] = [await candidate(), await candidate()]
   first.network.always('any', { dropBefore: 'error' })
-  await cluster.until(() => second.task.lease)
+  await cluster.advanceUntil(() => second.task.lease)
   expect(first.task.lease).toBeUndefined()
   await cluster.advance(90_000)
   expect(cluster.events('work-failed').map(({ cause }) => cause instanceof StoreError)).toEqual([true, true])
@@ -82,7 +82,7 @@ it('a candidate outlasts a permanent store error', async () => {
   const { task } = await candidate(0, node)
   expect(cluster.events('work-failed')).toMatchObject([{ key: 'mailer', cause: { message: 'denied' } }])
   node.network.heal()
-  await cluster.until(() => task.lease, 1_100)
+  await cluster.advanceUntil(() => task.lease, 1_100)
 })
 
 it('the pause after a failure doubles up to a minute, and starts over after a minute of success', async () => {
@@ -92,7 +92,7 @@ it('the pause after a failure doubles up to a minute, and starts over after a mi
     if (startedS.push(Math.round(cluster.time.nowMs / 1_000)) === 9) await process.wait(60_000)
     throw new Error('broken')
   })
-  await cluster.until(() => startedS.length === 10, 300_000)
+  await cluster.advanceUntil(() => startedS.length === 10, 300_000)
   expect(startedS).toEqual([0, 1, 3, 7, 15, 31, 63, 123, 183, 244])
   expect(cluster.events('work-failed')[2]).toMatchObject({ cause: { message: 'broken' }, retryInMs: 4_000 })
 })
@@ -109,7 +109,7 @@ it.each([
 it('an only leader that returns leads again after a second, without a failure', async () => {
   const { leases, process } = cluster.start()
   leases.elect('mailer', () => process.wait(2_000))
-  expect(await cluster.until(() => cluster.events('acquired').length === 2)).toBeCloseTo(3_000, -2)
+  expect(await cluster.advanceUntil(() => cluster.events('acquired').length === 2)).toBeCloseTo(3_000, -2)
   expect(cluster.events('work-failed')).toEqual([])
 })
 
@@ -124,7 +124,7 @@ it.each([
     throw errorOf(lease.signal.reason)
   })
   await cluster.advance(100)
-  await cluster.finish(task[Symbol.asyncDispose]())
+  await cluster.advanceUntilSettled(task[Symbol.asyncDispose]())
   expect(cluster.events('work-failed')).toHaveLength(reports)
 })
 
@@ -140,15 +140,15 @@ it('without a listener, a failure is printed as a warning', async () => {
 
 it('a leader that ignores its signal is reported as overdue, and keeps others out until it returns', async () => {
   const [first, second] = [await candidate(70_000), await candidate()]
-  await expect(cluster.finish(first.task.stop())).rejects.toThrow(DrainTimeoutError)
-  expect(await cluster.until(() => second.task.lease)).toBeCloseTo(60_000, -2)
+  await expect(cluster.advanceUntilSettled(first.task.stop())).rejects.toThrow(DrainTimeoutError)
+  expect(await cluster.advanceUntil(() => second.task.lease)).toBeCloseTo(60_000, -2)
   expect(cluster.events('work-overdue')).toMatchObject([{ key: 'mailer', overdueMs: expect.closeTo(10_000) }])
 })
 
 it('a revoked leader finishes its step before the next one starts', async () => {
   const [first, second] = [await candidate(2_000), await candidate()]
-  await cluster.finish(second.leases.revoke('mailer'))
-  await cluster.until(() => second.task.lease, 18_000)
+  await cluster.advanceUntilSettled(second.leases.revoke('mailer'))
+  await cluster.advanceUntil(() => second.task.lease, 18_000)
   expect(first.task.lease).toBeUndefined()
 })
 
@@ -175,7 +175,7 @@ it('with maxHoldMs, a hung leader is reported, and its process leads again', asy
   leases.elect('mailer', { maxHoldMs: 60_000 }, () => new Promise(() => terms++))
   await cluster.advance(55_000)
   expect(process.keepsAlive).toBe(true)
-  expect(await cluster.until(() => terms === 2)).toBeCloseTo(6_000, -2)
+  expect(await cluster.advanceUntil(() => terms === 2)).toBeCloseTo(6_000, -2)
   expect(cluster.events('lost')).toMatchObject([{ reason: 'maxHold' }])
   expect(cluster.events('work-overdue')).toHaveLength(1)
 })
@@ -186,7 +186,7 @@ it('a hung leader that has lost its lease does not keep a closed process alive u
   await cluster.advance(100)
   await cluster.store.withdraw('mailer', (await cluster.store.inspect('mailer'))?.claim ?? '')
   await cluster.advance(60_000)
-  await cluster.finish(leases.close())
+  await cluster.advanceUntilSettled(leases.close())
   expect(process.keepsAlive).toBe(false)
 })
 
@@ -200,15 +200,15 @@ it('a leader that gets its lease from another candidate of its client is marked 
       await node.process.wait(10)
     }),
   )
-  await cluster.until(() => claims.length >= 6)
+  await cluster.advanceUntil(() => claims.length >= 6)
   expect(claims.filter((claim) => !isLeaderClaim(claim))).toEqual([])
-  await cluster.finish(Promise.all(candidates.map((task) => task.stop())))
+  await cluster.advanceUntilSettled(Promise.all(candidates.map((task) => task.stop())))
 })
 
 it('a candidate leads again after an error whose stack is an array', async () => {
   const printed = captureWarnings()
   const work = vi.fn(() => Promise.reject(Object.assign(new Error('broken'), { stack: ['frame'] })))
   cluster.start({ onEvent: undefined }).leases.elect('mailer', work)
-  await cluster.until(() => work.mock.calls.length === 2)
+  await cluster.advanceUntil(() => work.mock.calls.length === 2)
   expect(printed).toEqual([expect.stringContaining('failed: broken')])
 })

@@ -5,12 +5,12 @@ import { type KubernetesLeases, kubernetesStore } from '../../../src/stores/kube
 import { HealthReader } from '../../../src/tasks/health/health-reader.js'
 import { detectProblems } from '../../../src/tasks/health/problems.js'
 import { faultyStore } from '../../../src/testing/index.js'
-import { virtualApi } from '../../stores/kubernetes/virtual.js'
+import { createVirtualApi } from '../../stores/kubernetes/virtual-api.js'
 import { untilAborted } from '../cluster.js'
-import { contextOf, MINUTE } from './world.js'
+import { getClientContext, MINUTE } from './observed-cluster.js'
 
 function cluster() {
-  const { clock, api, objects } = virtualApi()
+  const { clock, api, objects } = createVirtualApi()
   const names = new Set<string>()
   const listing: KubernetesLeases = {
     ...api,
@@ -24,7 +24,7 @@ function cluster() {
   const open = () => kubernetesStore(listing, { namespace: 'app', clock })
   const newClient = () => createLeases({ store: open(), clock })
   const check = async () =>
-    detectProblems(await clock.advanceUntil(new HealthReader(contextOf({ leases: newClient() })).read()))
+    detectProblems(await clock.advanceUntil(new HealthReader(getClientContext({ leases: newClient() })).read()))
   const network = faultyStore(open(), { clock })
   return { clock, network, leases: createLeases({ store: network, clock, onEvent() {} }), newClient, check }
 }

@@ -3,7 +3,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { type Lease, StoreError } from '../../../src/index.js'
 import { HealthReader } from '../../../src/tasks/health/health-reader.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
-import { contextOf, DAY, HOUR, MINUTE, ObservedCluster, pause, SECOND } from './world.js'
+import { DAY, getClientContext, HOUR, MINUTE, ObservedCluster, SECOND, sleepOn } from './observed-cluster.js'
 
 let world: ObservedCluster
 beforeEach(() => {
@@ -11,28 +11,28 @@ beforeEach(() => {
 })
 
 const fails = (message: string) => () => Promise.reject(new TypeError(message))
-const close = (node: Node) => world.finish(node.leases.close())
+const close = (node: Node) => world.advanceUntilSettled(node.leases.close())
 
 describe('a schedule', () => {
   it('keeps its pattern, its last ten runs and its last success, and is failed until a run succeeds', async () => {
     const node = world.start({ holder: 'a' })
     let runs = 0
     node.leases.schedule('job', { cron: '* * * * *', timezone: 'Asia/Tokyo' }, async () => {
-      await pause(node, 20 * SECOND)
+      await sleepOn(node, 20 * SECOND)
       if (++runs > 1 && runs < 14) throw new TypeError(`no table ${runs}\n  at secret.js`)
     })
     await world.advanceTo(2.5 * MINUTE)
-    expect(await world.watch(11.4 * MINUTE, 7 * SECOND)).toEqual(['Run failed'])
-    expect(await world.problems()).toEqual([
+    expect(await world.watchProblems(11.4 * MINUTE, 7 * SECOND)).toEqual(['Run failed'])
+    expect(await world.readProblems()).toEqual([
       'Run failed: 12 runs in a row have failed. The last failed on a: TypeError: no table 13',
     ])
-    const facts = await world.task('schedule')
+    const facts = await world.readTaskStatus('schedule')
     expect(facts).toMatchObject({ pattern: '* * * * *', timezone: 'Asia/Tokyo', failuresInARow: 12 })
     expect(facts.lastSuccessMs).toBeCloseTo(MIDNIGHT + 80 * SECOND, -3)
     expect(facts.runs).toHaveLength(10)
     await world.advanceTo(14.95 * MINUTE)
-    expect(await world.problems()).toEqual([])
-    expect((await world.task('schedule')).runs.slice(0, 2)).toMatchObject([
+    expect(await world.readProblems()).toEqual([])
+    expect((await world.readTaskStatus('schedule')).runs.slice(0, 2)).toMatchObject([
       { outcome: 'ok', scheduledMs: MIDNIGHT + 14 * MINUTE, durationMs: 20 * SECOND, holder: 'a', error: undefined },
       { outcome: 'failed', error: 'TypeError: no table 13' },
     ])
@@ -42,10 +42,10 @@ describe('a schedule', () => {
     const node = world.start({ holder: 'a' })
     node.leases.schedule('job', MINUTE, () => new Promise(() => {}))
     await world.advanceTo(3.5 * MINUTE)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run missed: .* still in progress on a\.$/)])
+    expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run missed: .* still in progress on a\.$/)])
     node.process.crash()
     await world.advance(MINUTE)
-    expect(await world.problems()).toEqual([
+    expect(await world.readProblems()).toEqual([
       expect.stringMatching(/^Run failed: The last run was interrupted on a: its process died/),
       expect.stringMatching(/^Run missed: .* no process has started it\.$/),
     ])
@@ -56,9 +56,9 @@ describe('a schedule', () => {
     node.leases.schedule('job', HOUR, untilAborted)
     await world.advanceTo(HOUR + SECOND)
     await close(node)
-    expect(await world.watch(4 * MINUTE, 30 * SECOND)).toEqual([''])
+    expect(await world.watchProblems(4 * MINUTE, 30 * SECOND)).toEqual([''])
     await world.advance(2 * MINUTE)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* interrupted by a shutdown/)])
+    expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run failed: .* interrupted by a shutdown/)])
   })
 
   it('whose run a shutdown has cut off is no problem after a manual run has succeeded', async () => {
@@ -67,33 +67,33 @@ describe('a schedule', () => {
     await world.advanceTo(MINUTE + SECOND)
     await close(node)
     await world.advance(6 * MINUTE)
-    expect(await world.problems()).toEqual([expect.stringContaining('interrupted by a shutdown')])
-    await world.act('runNow')
+    expect(await world.readProblems()).toEqual([expect.stringContaining('interrupted by a shutdown')])
+    await world.operate('runNow')
     world.start().leases.schedule('job', '1 0 * * *', () => {})
     await world.advance(SECOND)
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
   })
 
   it('whose run is restarted by ten shutdowns is failed until the run finishes', async () => {
     const start = (): Node => {
       const node = world.start()
-      const work = (run: Lease) => Promise.race([pause(node, 10 * MINUTE), untilAborted(run)])
+      const work = (run: Lease) => Promise.race([sleepOn(node, 10 * MINUTE), untilAborted(run)])
       node.leases.schedule('job', '1 0 * * *', { restartInterrupted: true }, work)
       return node
     }
     for (let starts = 1; starts < 10; starts++) {
       const node = start()
       await world.advance(2 * MINUTE)
-      expect(await world.problems()).toEqual([])
+      expect(await world.readProblems()).toEqual([])
       await close(node)
     }
     start()
     await world.advance(MINUTE)
-    expect(await world.problems()).toEqual([
+    expect(await world.readProblems()).toEqual([
       expect.stringMatching(/^Run failed: None of the last 10 runs has finished/),
     ])
     await world.advance(10 * MINUTE)
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
   })
 
   it.each([false, true])('is missed when a request has waited an hour for a worker (paused: %s)', async (isPaused) => {
@@ -101,30 +101,30 @@ describe('a schedule', () => {
     node.leases.schedule('job', DAY, () => {})
     await world.advance(SECOND)
     await close(node)
-    if (isPaused) await world.act('pause')
-    await world.act('runNow')
+    if (isPaused) await world.operate('pause')
+    await world.operate('runNow')
     await world.advance(59 * MINUTE)
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
     await world.advance(2 * MINUTE)
-    expect(await world.problems()).toEqual(['Run missed: A requested run has waited 61 min for a worker.'])
+    expect(await world.readProblems()).toEqual(['Run missed: A requested run has waited 61 min for a worker.'])
     world.start().leases.schedule('job', DAY, () => {})
     await world.advance(SECOND)
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
   })
 
   it('is not missed while a request waits behind a long run, or for a moment after it', async () => {
     const node = world.start()
     node.leases.schedule('job', '1 0 * * *', { ttlMs: HOUR }, untilAborted)
     await world.advance(2 * MINUTE)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advance(1.1 * HOUR)
-    expect(await world.task('schedule')).toMatchObject({
+    expect(await world.readTaskStatus('schedule')).toMatchObject({
       requestedMs: expect.any(Number),
       runs: [{ outcome: 'running' }],
     })
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
     await close(node)
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
   })
 })
 
@@ -134,40 +134,42 @@ describe('an election', () => {
     const work = (lease: Lease) => (isBroken ? fails('no mail server')() : untilAborted(lease))
     for (const holder of ['a', 'b', 'c']) world.start({ holder }).leases.elect('mailer', work)
     await world.advance(2 * MINUTE)
-    expect(await world.watch(2 * MINUTE)).toEqual(['No leader'])
-    expect(await world.problems()).toEqual([
+    expect(await world.watchProblems(2 * MINUTE)).toEqual(['No leader'])
+    expect(await world.readProblems()).toEqual([
       expect.stringMatching(
         /^No leader: No leader for 4 min\. The last leader, \w, failed: TypeError: no mail server$/,
       ),
     ])
     isBroken = false
     await world.advance(80 * SECOND)
-    expect((await world.task('leader')).vacancy).toBeUndefined()
+    expect((await world.readTaskStatus('leader')).vacancy).toBeUndefined()
   })
 
   it('whose leaders are killed again and again keeps changing', async () => {
     for (let kill = 0; kill < 7; kill++) {
       const node = world.start()
       const task = node.leases.elect('mailer', untilAborted)
-      await world.until(() => task.lease)
+      await world.advanceUntil(() => task.lease)
       await world.advance(20 * SECOND)
       if (kill < 6) node.process.crash()
     }
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Leader keeps changing: .* stopped renewing\.$/)])
+    expect(await world.readProblems()).toEqual([
+      expect.stringMatching(/^Leader keeps changing: .* stopped renewing\.$/),
+    ])
   })
 
   it('records how each term ended', async () => {
     const node = world.start()
-    const works = [() => pause(node, 2 * SECOND), fails('broken'), untilAborted, untilAborted, untilAborted]
+    const works = [() => sleepOn(node, 2 * SECOND), fails('broken'), untilAborted, untilAborted, untilAborted]
     const task = node.leases.elect('mailer', (lease) => (works.shift() ?? untilAborted)(lease))
-    await world.until(() => works.length === 2)
-    await world.finish(world.observer.leases.revoke('mailer'))
-    await world.until(() => works.length === 1)
+    await world.advanceUntil(() => works.length === 2)
+    await world.advanceUntilSettled(world.observer.leases.revoke('mailer'))
+    await world.advanceUntil(() => works.length === 1)
     node.network.always('renew', { dropBefore: 'error' })
-    await world.until(() => works.length === 0)
-    await world.finish(task.stop())
+    await world.advanceUntil(() => works.length === 0)
+    await world.advanceUntilSettled(task.stop())
     node.process.crash()
-    const { terms } = await world.task('leader')
+    const { terms } = await world.readTaskStatus('leader')
     expect(terms.map(({ ending }) => ending)).toEqual(['stopped', 'lost', 'revoked', 'failed', 'returned'])
   })
 
@@ -178,16 +180,18 @@ describe('an election', () => {
     expect((await world.store.inspect('mailer#terms'))?.remainingMs).toBeGreaterThan(6.9 * DAY)
     await close(node)
     await world.advance(6.9 * DAY)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^No leader: No leader for 6 days.* was stopped\.$/)])
+    expect(await world.readProblems()).toEqual([
+      expect.stringMatching(/^No leader: No leader for 6 days.* was stopped\.$/),
+    ])
     await world.advance(0.2 * DAY)
-    expect(await world.keys()).toEqual([])
+    expect(await world.listKeys()).toEqual([])
   })
 
   it('leads and closes in time while every request for its record hangs', async () => {
     const faults = ({ request }: { request: unknown }) => ({ dropBefore: Object(request).key === 'mailer#terms' })
     const node = world.start({ faults })
     const task = node.leases.elect('mailer', untilAborted)
-    expect(await world.until(() => task.lease)).toBe(0)
+    expect(await world.advanceUntil(() => task.lease)).toBe(0)
     const closedMs = world.time.nowMs
     await close(node)
     expect(world.time.nowMs - closedMs).toBeCloseTo(SECOND, -1)
@@ -196,7 +200,7 @@ describe('an election', () => {
 
   it("leaves an application's lock of the record's key alone, and works with the longest name", async () => {
     const { leases } = world.start()
-    const lock = await world.finish(leases.acquire('mailer#terms'))
+    const lock = await world.advanceUntilSettled(leases.acquire('mailer#terms'))
     const tasks = ['mailer', 'x'.repeat(world.store.capabilities.keyBytesMax)].map((name) =>
       leases.elect(name, untilAborted),
     )
@@ -211,18 +215,18 @@ describe('partitions', () => {
     for (const node of [world.start(), world.start()]) {
       node.leases.partition('events', { count: 4 }, async (lease) => {
         if (lease.partition !== 3 || !isBroken) return untilAborted(lease)
-        await pause(node, afterMs)
+        await sleepOn(node, afterMs)
         throw new Error('bad message')
       })
     }
     await world.advance(2 * MINUTE)
-    expect(await world.watch(2 * MINUTE, 5 * SECOND)).toEqual(['No owner'])
-    expect(await world.problems()).toEqual([
+    expect(await world.watchProblems(2 * MINUTE, 5 * SECOND)).toEqual(['No owner'])
+    expect(await world.readProblems()).toEqual([
       expect.stringMatching(/^No owner: No owner for \d min: 1 of 4 partitions\. Partition 3 .*: Error: bad message$/),
     ])
     isBroken = false
     await world.advance(2 * MINUTE)
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
   })
 })
 
@@ -231,7 +235,7 @@ it('a deploy of seven processes is no problem, but their absence is', async () =
     const node = world.start()
     node.leases.elect('mailer', untilAborted)
     node.leases.partition('events', { count: 4 })
-    node.leases.schedule('job', 10 * SECOND, (run) => Promise.race([pause(node, 6 * SECOND), untilAborted(run)]))
+    node.leases.schedule('job', 10 * SECOND, (run) => Promise.race([sleepOn(node, 6 * SECOND), untilAborted(run)]))
     return node
   }
   const nodes = Array.from({ length: 7 }, start)
@@ -240,35 +244,37 @@ it('a deploy of seven processes is no problem, but their absence is', async () =
     nodes.push(start())
     const old = nodes.shift() as Node
     void old.leases.close().then(() => old.process.crash())
-    expect(await world.watch(20, 0)).toEqual([''])
-    expect(await world.watch(3 * SECOND, 500)).toEqual([''])
+    expect(await world.watchProblems(20, 0)).toEqual([''])
+    expect(await world.watchProblems(3 * SECOND, 500)).toEqual([''])
   }
   await world.advance(70 * SECOND)
   for (const node of nodes) await close(node)
-  expect(await world.watch(50 * SECOND, 10 * SECOND)).toEqual([''])
+  expect(await world.watchProblems(50 * SECOND, 10 * SECOND)).toEqual([''])
   await world.advance(30 * SECOND)
-  expect(await world.watch(1)).toEqual(['No leader,No owner,Run missed'])
+  expect(await world.watchProblems(1)).toEqual(['No leader,No owner,Run missed'])
 })
 
 describe('a reader', () => {
   it('finds a stuck key when a caller comes while it is watched, and does not wait if no key is old', async () => {
     const [holder, caller] = [world.start({ holder: 'a' }), world.start()]
     const look = () =>
-      world.finish(new HealthReader(contextOf(world.observer)).readAndWatchStuckKeys({}, 5 * MINUTE, 30 * SECOND))
-    await world.finish(holder.leases.acquire(['account:7', 'idle']))
+      world.advanceUntilSettled(
+        new HealthReader(getClientContext(world.observer)).readAndWatchStuckKeys({}, 5 * MINUTE, 30 * SECOND),
+      )
+    await world.advanceUntilSettled(holder.leases.acquire(['account:7', 'idle']))
     await look()
     expect(world.time.nowMs).toBeLessThan(SECOND)
     await world.advance(6 * MINUTE)
-    void pause(caller, 20 * SECOND).then(() => caller.leases.acquire('account:7').catch(() => {}))
+    void sleepOn(caller, 20 * SECOND).then(() => caller.leases.acquire('account:7').catch(() => {}))
     expect((await look()).locks).toMatchObject([{ key: 'account:7', holder: 'a', waiters: 1 }])
   })
 
   it('rejects within seconds if the store does not respond, but waits for a listing that is only slow', async () => {
     world.observer.network.next('list', { delayBeforeMs: 30 * SECOND })
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
     world.observer.network.hang()
     const fromMs = world.time.nowMs
-    await expect(world.facts()).rejects.toMatchObject({ code: 'STORE_ERROR' })
+    await expect(world.readHealth()).rejects.toMatchObject({ code: 'STORE_ERROR' })
     expect(world.time.nowMs - fromMs).toBeLessThan(8 * SECOND)
   })
 
@@ -280,7 +286,7 @@ describe('a reader', () => {
     world.store = { ...store, inspect: (key) => (key.startsWith('shop:') ? store.inspect(key) : Promise.reject(error)) }
     const limited = world.start()
     limited.network.always('list', { delayBeforeMs: ms })
-    const read = () => world.finish(new HealthReader(contextOf(limited)).read({ prefix: 'shop:' }))
+    const read = () => world.advanceUntilSettled(new HealthReader(getClientContext(limited)).read({ prefix: 'shop:' }))
     expect((await read()).tasks).toMatchObject([{ key: 'shop:job' }])
     error = new StoreError('down', { outcome: 'unknown' })
     await expect(read()).rejects.toThrow('down')
@@ -294,7 +300,7 @@ it("a process knows the problems of its own tasks without a listing, also of oth
   node.leases.schedule('job', 2 * MINUTE, () => {})
   node.leases.elect('mailer', fails('broken'))
   node.leases.partition('events', { count: 2 }, (lease) => (lease.partition ? fails('broken')() : untilAborted(lease)))
-  const health = () => [...contextOf(node).readings()].filter(({ is }) => is === 'health')
+  const health = () => [...getClientContext(node).readings()].filter(({ is }) => is === 'health')
   await world.advance(3 * MINUTE)
   health()
   await world.advance(SECOND)
@@ -313,7 +319,7 @@ it('a process reads the health of its tasks only if metrics are collected', asyn
   node.leases.schedule('job', HOUR, () => {})
   await world.advance(MINUTE)
   expect(healthReads()).toBe(0)
-  Array.from(contextOf(node).readings())
+  Array.from(getClientContext(node).readings())
   await world.advance(SECOND)
   expect(healthReads()).toBe(1)
 })
@@ -340,13 +346,15 @@ describe('the records', () => {
 
   it('quote no error with recordErrors: false, and are hidden from list', async () => {
     expect((await failEverything({ recordErrors: false }, 'private')).join()).not.toMatch(/private|TypeError/)
-    expect(await world.problems()).toContainEqual(expect.stringMatching(/^Run failed: .* failed on \S+\.$/))
-    await world.act('pause')
+    expect(await world.readProblems()).toContainEqual(expect.stringMatching(/^Run failed: .* failed on \S+\.$/))
+    await world.operate('pause')
     const list = async () => {
       const keys = []
       for await (const { key } of world.observer.leases.list()) keys.push(key)
       return keys
     }
-    expect((await world.finish(list())).filter((key) => !/^events#(\d+|members)$/.test(key))).toEqual(['job'])
+    expect((await world.advanceUntilSettled(list())).filter((key) => !/^events#(\d+|members)$/.test(key))).toEqual([
+      'job',
+    ])
   })
 })

@@ -51,7 +51,7 @@ it.each([
   await settle()
   for (const old of nodes) {
     await join()
-    await cluster.finish(how === 'stop' ? old.partitions.stop() : old.leases.close())
+    await cluster.advanceUntilSettled(how === 'stop' ? old.partitions.stop() : old.leases.close())
     await cluster.advance(3_000)
     expect(old.process.keepsAlive).toBe(false)
   }
@@ -64,7 +64,7 @@ it.each([
 it('the last process stops without waiting for a next owner', async () => {
   const { partitions } = await join({ count: 1_000 })
   expect(partitions.owned).toHaveLength(1_000)
-  await cluster.finish(partitions[Symbol.asyncDispose]())
+  await cluster.advanceUntilSettled(partitions[Symbol.asyncDispose]())
   expect(cluster.time.nowMs).toBeLessThan(700)
   expect(cluster.events('released')).toHaveLength(1_001)
 })
@@ -73,7 +73,7 @@ it('a frozen process loses its partitions within ttl + 5 s, serves none on wakin
   const [frozen, other] = [await join(), await join()]
   await settle()
   frozen.process.pause()
-  await cluster.until(() => gapsMs.length === 32, 35_000)
+  await cluster.advanceUntil(() => gapsMs.length === 32, 35_000)
   frozen.process.resume()
   expect(shares(frozen, other)).toEqual([0, 64])
   await settle()
@@ -96,7 +96,7 @@ it('a process whose partitions fail leaves them to the others, and returns when 
   await settle()
   expect(cluster.events('released').map(({ key }) => key)).not.toContain('orders#members')
   const healthy = await join()
-  await cluster.until(() => gapsMs.length === 64, 5_000)
+  await cluster.advanceUntil(() => gapsMs.length === 64, 5_000)
   isBroken = false
   await settle()
   expect(shares(broken, healthy)).toEqual([32, 32])
@@ -108,7 +108,7 @@ it('a process with another count is reported, and owns nothing until the last ol
   expect(cluster.events('work-failed')).toMatchObject([{ key: 'orders', cause: { option: 'count' } }])
   const call = old.partitions.run('a', () => old.process.wait(8_000))
   void old.partitions.stop()
-  await cluster.finish(call)
+  await cluster.advanceUntilSettled(call)
   expect(shares(changed)).toEqual([0])
   await settle()
   expect(shares(changed)).toEqual([8])
@@ -138,7 +138,7 @@ it('run takes one call per id at a time, in order, also after a call has thrown'
   await cluster.advance(100)
   const call = (id: string) => partitions.run(id, () => process.wait(100).then(() => Math.round(cluster.time.nowMs)))
   const failed = partitions.run('a', () => Promise.reject('broken')).catch(String)
-  const results = await cluster.finish(Promise.all([failed, call('a'), call('a'), call('b')]))
+  const results = await cluster.advanceUntilSettled(Promise.all([failed, call('a'), call('a'), call('b')]))
   expect(results).toEqual(['broken', 200, 300, 200])
 })
 
@@ -152,7 +152,7 @@ it('in a move, running calls end first, then prepare runs, and only then the new
   void old.partitions.run('a', () => old.process.wait(6_000).then(() => steps.push('call ended')))
   const queued = ask(old)
   void old.partitions.stop()
-  const answers = () => cluster.finish(Promise.all([ask(old), ask(next)]))
+  const answers = () => cluster.advanceUntilSettled(Promise.all([ask(old), ask(next)]))
   await cluster.advance(5_000)
   expect(await answers()).toEqual(['moving', old.name])
   await cluster.advance(1_500)
@@ -170,7 +170,7 @@ it("NotOwnerError has the owner's meta, and a hundred of them cost one request",
   const { partitions, network } = await join({ count: 1 })
   const sent = network.calls.length
   for (let i = 0; i < 100; i++) {
-    const error = await cluster.finish(partitions.run('a', () => {}).catch((error) => error))
+    const error = await cluster.advanceUntilSettled(partitions.run('a', () => {}).catch((error) => error))
     expect(error).toBeInstanceOf(NotOwnerError)
     expect(error).toMatchObject({ code: 'NOT_OWNER', partition: 0, owner: { meta: { url: 'http://a' } } })
   }
@@ -181,7 +181,10 @@ it('a call during which the lease is lost rejects, with its value as the outcome
   const { partitions, process, network } = await join({ count: 1 })
   network.always('renew', { dropBefore: 'error' })
   const call = partitions.run('a', () => process.wait(28_000).then(() => 'old value'))
-  await expect(cluster.finish(call)).rejects.toMatchObject({ code: 'LEASE_LOST', outcome: { value: 'old value' } })
+  await expect(cluster.advanceUntilSettled(call)).rejects.toMatchObject({
+    code: 'LEASE_LOST',
+    outcome: { value: 'old value' },
+  })
 })
 
 it.each([
@@ -210,7 +213,7 @@ it.each<[string, (lease: PartitionLease) => unknown, number]>([
   ['detach', (lease) => expect(lease.detach()).toEqual(lease.grant), 0],
 ])('the work of a partition can renew its lease, and end it with %s', async (_, end, released) => {
   const { leases } = cluster.start()
-  const lease = await cluster.finish(
+  const lease = await cluster.advanceUntilSettled(
     new Promise<PartitionLease>((resolve) =>
       leases.partition('orders', { count: 1 }, (own) => {
         resolve(own)
@@ -220,9 +223,9 @@ it.each<[string, (lease: PartitionLease) => unknown, number]>([
   )
   await cluster.advance(1_000)
   const beforeMs = lease.remainingMs
-  await cluster.finish(lease.renew())
+  await cluster.advanceUntilSettled(lease.renew())
   expect(lease.remainingMs).toBeGreaterThan(beforeMs + 900)
-  await cluster.finish(Promise.resolve(end(lease)))
+  await cluster.advanceUntilSettled(Promise.resolve(end(lease)))
   expect([lease.held, lease.signal.aborted]).toEqual([false, true])
   expect(cluster.events('released').filter(({ key }) => key === lease.key)).toHaveLength(released)
 })
@@ -231,6 +234,6 @@ it('stop ends the work and resolves although the plan cannot be read', async () 
   const { partitions, network } = await join({ count: 4 })
   await settle()
   network.always('inspect', { dropBefore: 'error' })
-  await cluster.finish(partitions.stop())
+  await cluster.advanceUntilSettled(partitions.stop())
   expect([partitions.owned, endedMs.size]).toEqual([[], 4])
 })

@@ -2,7 +2,7 @@
 import { beforeEach, expect, it } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
 import type { PartitionOptions, Partitions } from '../../../src/index.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
 let cluster: Cluster
@@ -20,7 +20,7 @@ const idsOf = (partitions: Partitions, partition: number) =>
 
 /** Starts a call in each partition that ignores its signal. Returns the function that ends them, and their results. */
 async function hang(partitions: Partitions) {
-  await cluster.until(() => partitions.owned.length === 2)
+  await cluster.advanceUntil(() => partitions.owned.length === 2)
   let end = (): void => {}
   const ended = new Promise<void>((resolve) => (end = resolve))
   const calls = [0, 1].map((partition) => partitions.run(idsOf(partitions, partition)[0], () => ended))
@@ -57,10 +57,10 @@ it.each([
 ])('if each store call takes %i ms, stop hands the partitions over, and its error is %s', async (callMs, expected) => {
   const faults = () => ({ delayBeforeMs: callMs / 2, delayAfterMs: callMs / 2 })
   const [leaving, staying] = [join({}, cluster.start({ faults })), join({}, cluster.start({ faults }))]
-  await cluster.until(() => leaving.partitions.owned.length === 1 && staying.partitions.owned.length === 1)
-  expect(await cluster.finish(leaving.partitions.stop().catch(({ code }) => code))).toBe(expected)
+  await cluster.advanceUntil(() => leaving.partitions.owned.length === 1 && staying.partitions.owned.length === 1)
+  expect(await cluster.advanceUntilSettled(leaving.partitions.stop().catch(({ code }) => code))).toBe(expected)
   // This is less than the ttl, so the lease was released.
-  await cluster.until(() => staying.partitions.owned.length === 2, 10_000)
+  await cluster.advanceUntil(() => staying.partitions.owned.length === 2, 10_000)
 })
 
 it('an owner keeps a partition for which the planned owner does not wait', async () => {
@@ -83,8 +83,8 @@ it('the last owner takes a partition back if its next owner, a member of long st
     throw new Error('broken')
   }
   join({ settleMs: 70_000, prepare }, node)
-  await cluster.until(() => owner.partitions.owned.length === 1)
-  await cluster.until(() => owner.partitions.owned.length === 2, 10_000)
+  await cluster.advanceUntil(() => owner.partitions.owned.length === 1)
+  await cluster.advanceUntil(() => owner.partitions.owned.length === 2, 10_000)
   expect((await cluster.store.inspect('orders#members'))?.holders).toHaveLength(2)
 })
 
@@ -97,21 +97,23 @@ it('a call that blocks a move is printed, the other ids are served, and the move
   await cluster.advance(40_000)
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_MOVE_BLOCKED: .*"orders#1" from moving for 10 s/)])
   expect([old.partitions.owned, young.partitions.owned, prepared]).toEqual([[0, 1], [], [0, 1, 1]])
-  expect(await cluster.finish(old.partitions.run(idsOf(old.partitions, 1)[1], () => 'served'))).toBe('served')
+  expect(await cluster.advanceUntilSettled(old.partitions.run(idsOf(old.partitions, 1)[1], () => 'served'))).toBe(
+    'served',
+  )
   await cluster.advance(120_000)
   expect([printed.length, prepared.length]).toEqual([3, 3])
   end()
-  expect(await cluster.finish(results)).toEqual(['ok', 'ok'])
-  await cluster.until(() => young.partitions.owned.length === 1, 2_100)
+  expect(await cluster.advanceUntilSettled(results)).toEqual(['ok', 'ok'])
+  await cluster.advanceUntil(() => young.partitions.owned.length === 1, 2_100)
 })
 
 it('a call that ends when its signal aborts does not block a move', async () => {
   const old = join()
-  await cluster.until(() => old.partitions.owned.length === 2)
+  await cluster.advanceUntil(() => old.partitions.owned.length === 2)
   const call = old.partitions.run(idsOf(old.partitions, 1)[0], untilAborted)
   const young = join()
-  await cluster.until(() => young.partitions.owned.length === 1, 17_000)
-  await cluster.finish(call)
+  await cluster.advanceUntil(() => young.partitions.owned.length === 1, 17_000)
+  await cluster.advanceUntilSettled(call)
   expect([cluster.events('move-blocked'), cluster.events('work-failed')]).toEqual([[], []])
 })
 
@@ -119,17 +121,17 @@ it('with forceMoves, the next owner takes over after drainMs, and the hung call 
   const old = join({ forceMoves: true })
   const { end, results } = await hang(old.partitions)
   const young = join()
-  expect(await cluster.until(() => young.partitions.owned.length === 1, 27_000)).toBeGreaterThan(20_000)
+  expect(await cluster.advanceUntil(() => young.partitions.owned.length === 1, 27_000)).toBeGreaterThan(20_000)
   expect(cluster.events('work-overdue')).toMatchObject([{ key: 'orders#1' }])
   end()
-  expect(await cluster.finish(results)).toEqual(['ok', 'LEASE_LOST'])
+  expect(await cluster.advanceUntilSettled(results)).toEqual(['ok', 'LEASE_LOST'])
 })
 
 it('a call that keeps the next one for its id waiting is printed, but a long queue of short calls is not', async () => {
   const printed = captureWarnings()
   const { partitions, process } = join({}, cluster.start({ onEvent: undefined }))
-  await cluster.until(() => partitions.owned.length === 2)
-  await cluster.finish(Promise.all([1, 2, 3].map(() => partitions.run('a', () => process.wait(35_000)))))
+  await cluster.advanceUntil(() => partitions.owned.length === 2)
+  await cluster.advanceUntilSettled(Promise.all([1, 2, 3].map(() => partitions.run('a', () => process.wait(35_000)))))
   expect(printed).toEqual([])
   void partitions.run('a', () => process.wait(1_000))
   void partitions.run('a', () => new Promise(() => {}))
@@ -148,10 +150,10 @@ it('after a forced move, calls behind the hung one are refused, and its id is se
   const [id] = idsOf(partitions, 1)
   const queued = partitions.run(id, () => 'served').catch(({ code }) => code)
   const young = join()
-  expect(await cluster.finish(queued)).toBe('NOT_OWNER')
-  await cluster.finish(young.partitions.stop())
-  await cluster.until(() => partitions.owned.length === 2)
-  expect(await cluster.finish(partitions.run(id, () => 'served'))).toBe('served')
+  expect(await cluster.advanceUntilSettled(queued)).toBe('NOT_OWNER')
+  await cluster.advanceUntilSettled(young.partitions.stop())
+  await cluster.advanceUntil(() => partitions.owned.length === 2)
+  expect(await cluster.advanceUntilSettled(partitions.run(id, () => 'served'))).toBe('served')
 })
 
 it.each([
@@ -163,8 +165,8 @@ it.each([
   await hang(partitions)
   if (how === 'revoked') await cluster.store.revoke('orders#1', { force: true })
   else await cluster.store.withdraw('orders#1', partitions.leaseOf(idsOf(partitions, 1)[0])?.grant.claim ?? '')
-  await cluster.until(() => partitions.owned.length === 1, 16_000)
-  await cluster.until(() => partitions.owned.length === 2, 31_000)
+  await cluster.advanceUntil(() => partitions.owned.length === 1, 16_000)
+  await cluster.advanceUntil(() => partitions.owned.length === 2, 31_000)
   const results: string[] = []
   void partitions.run(idsOf(partitions, 1)[0], () => results.push('served'))
   await cluster.advance(1_000)
@@ -177,8 +179,8 @@ it('a partition whose lease was lost is served again, although a call still hang
   const { partitions } = join()
   await hang(partitions)
   await cluster.store.revoke('orders#1', { force: true })
-  await cluster.until(() => partitions.owned.length === 1, 16_000)
-  await cluster.until(() => partitions.owned.length === 2, 31_000)
+  await cluster.advanceUntil(() => partitions.owned.length === 1, 16_000)
+  await cluster.advanceUntil(() => partitions.owned.length === 2, 31_000)
 })
 
 it('a partition whose work has thrown is served again, although a call still hangs', async () => {
@@ -209,11 +211,13 @@ it('a cache with owners answers from memory and takes writes after a blocked mov
   })
   await hang(partitions)
   join()
-  await cluster.until(() => cluster.events('move-blocked').length > 0)
+  await cluster.advanceUntil(() => cluster.events('move-blocked').length > 0)
   await cluster.advance(100)
   const [, id] = idsOf(partitions, 1)
-  await cluster.finish(partitions.run(id, () => carts.update(id, async () => row++)))
-  expect([await cluster.finish(carts.get(id)), await cluster.finish(carts.get(id))]).toEqual([2, 2])
+  await cluster.advanceUntilSettled(partitions.run(id, () => carts.update(id, async () => row++)))
+  expect([await cluster.advanceUntilSettled(carts.get(id)), await cluster.advanceUntilSettled(carts.get(id))]).toEqual([
+    2, 2,
+  ])
   expect(carts.stats.memoryHits).toBe(1)
 })
 
@@ -221,9 +225,10 @@ it('a lock on a key of partitions or of a schedule is refused with the reason, i
   const { leases } = join()
   const other = cluster.start().leases
   leases.schedule('report', 3_600_000, () => {})
-  for (const key of ['orders#2', 'user#1', 'user#last']) await cluster.finish(leases.acquire(key))
+  for (const key of ['orders#2', 'user#1', 'user#last']) await cluster.advanceUntilSettled(leases.acquire(key))
   await cluster.advance(20_000)
-  const refusal = (key: string, client = other) => cluster.finish(client.acquire(key, { waitMs: 0 }).catch(String))
+  const refusal = (key: string, client = other) =>
+    cluster.advanceUntilSettled(client.acquire(key, { waitMs: 0 }).catch(String))
   for (const client of [leases, other])
     expect(await refusal('orders#1', client)).toMatch(/This key belongs to the partitions "orders": give your lock/)
   expect(await refusal('report#last')).toMatch('This key belongs to the schedule "report"')
@@ -233,7 +238,7 @@ it('a lock on a key of partitions or of a schedule is refused with the reason, i
 
 it('there can be 1,024 partitions, and a whole number is the same id as its text', async () => {
   const { partitions } = join({ count: 1_024 })
-  await cluster.until(() => partitions.owned.length === 1_024)
+  await cluster.advanceUntil(() => partitions.owned.length === 1_024)
   expect(partitions.partitionOf(7)).toBe(partitions.partitionOf('7'))
   const order: string[] = []
   const first = partitions.run(7, () =>
@@ -242,6 +247,6 @@ it('there can be 1,024 partitions, and a whole number is the same id as its text
       .process.wait(100)
       .then(() => order.push('first')),
   )
-  await cluster.finish(Promise.all([first, partitions.run('7', () => order.push('second'))]))
+  await cluster.advanceUntilSettled(Promise.all([first, partitions.run('7', () => order.push('second'))]))
   expect(order).toEqual(['first', 'second'])
 })

@@ -10,7 +10,7 @@ import {
   type Situation,
 } from '../../../src/index.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
+import { HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
 type Work = (run: CurrentRun, node: Node) => unknown
 
@@ -32,7 +32,7 @@ const every = (delayMs: number, maxAttempts = 3) => ({ retryFailed: fixed({ dela
 function worker(options: ScheduleOptions = every(MINUTE), when: Schedule = 10 * MINUTE): Node {
   const node = world.start()
   node.leases.schedule('job', when, options, (run) => {
-    starts.push(`${minutes(sinceMidnight(run.scheduledFor))}@${minutes(world.time.nowMs)}`)
+    starts.push(`${minutes(msSinceMidnight(run.scheduledFor))}@${minutes(world.time.nowMs)}`)
     return work(run, node)
   })
   return node
@@ -46,13 +46,13 @@ const succeed = () => {}
 const failAfter =
   (ms: number): Work =>
   (_, node) =>
-    pause(node, ms).then(fail)
+    sleepOn(node, ms).then(fail)
 
 const operator = () => world.observer.leases as OperatorClient
-const details = async () => (await world.finish(operator().inspect('job'))).scheduleDetails
+const details = async () => (await world.advanceUntilSettled(operator().inspect('job'))).scheduleDetails
 const delays = () => world.events('work-failed').map(({ retryInMs }) => retryInMs)
 const givenUp = () =>
-  world.events('run-given-up').map(({ scheduledFor, starts }) => [minutes(sinceMidnight(scheduledFor)), starts])
+  world.events('run-given-up').map(({ scheduledFor, starts }) => [minutes(msSinceMidnight(scheduledFor)), starts])
 const stored = async () => Object((await world.store.inspect('job#last', { timeoutMs: SECOND }))?.meta)
 
 describe('a failed run', () => {
@@ -75,7 +75,7 @@ describe('a failed run', () => {
   it('is retried if an operator has requested it', async () => {
     worker()
     await world.advanceTo(2 * MINUTE)
-    await world.finish(operator().runNow('job', { scheduledFor: new Date(MIDNIGHT - HOUR) }))
+    await world.advanceUntilSettled(operator().runNow('job', { scheduledFor: new Date(MIDNIGHT - HOUR) }))
     await world.advanceTo(9 * MINUTE)
     expect(starts).toEqual(['-60@2', '-60@3', '-60@4'])
     expect((await details())?.runs.map(({ requested, attempt }) => [requested, attempt])).toEqual([
@@ -100,7 +100,7 @@ describe('a failed run', () => {
     const { leases } = worker(every(MINUTE), { nextRun: (after) => (after < time ? time : null) })
     await world.advanceTo(30 * MINUTE)
     expect(starts).toEqual(['10@10', '10@11', '10@12'])
-    expect(await world.finish((leases as OperatorClient).forget('job'))).toBe(true)
+    expect(await world.advanceUntilSettled((leases as OperatorClient).forget('job'))).toBe(true)
   })
 
   it('waits for the rest of minHoldMs, and says so', async () => {
@@ -155,8 +155,8 @@ describe('between attempts', () => {
   it('the lease is free, and the plan is part of the latest run', async () => {
     worker()
     await world.advanceTo(11.5 * MINUTE)
-    const { holders, scheduleDetails } = await world.finish(operator().inspect('job'))
-    expect([holders, minutes(sinceMidnight(scheduleDetails?.nextAttemptAt ?? new Date(0)))]).toEqual([[], 12])
+    const { holders, scheduleDetails } = await world.advanceUntilSettled(operator().inspect('job'))
+    expect([holders, minutes(msSinceMidnight(scheduleDetails?.nextAttemptAt ?? new Date(0)))]).toEqual([[], 12])
     expect((await stored()).run).toMatchObject({ attempt: 2, nextAttemptAt: scheduleDetails?.nextAttemptAt?.getTime() })
   })
 
@@ -164,7 +164,7 @@ describe('between attempts', () => {
     for (const minute of [10.5, 11.5, 12.5, 19]) {
       const { leases } = worker()
       await world.advanceTo(minute * MINUTE)
-      await world.finish(leases.close())
+      await world.advanceUntilSettled(leases.close())
     }
     expect(starts).toEqual(['10@10', '10@11', '10@12'])
   })
@@ -172,7 +172,7 @@ describe('between attempts', () => {
   it('a process without the option starts no attempt, and reports the end of the series with its next run', async () => {
     const { leases } = worker()
     await world.advanceTo(10.5 * MINUTE)
-    await world.finish(leases.close())
+    await world.advanceUntilSettled(leases.close())
     const { network } = worker({})
     await world.advanceTo(21 * MINUTE)
     expect([starts, givenUp()]).toEqual([['10@10', '20@20'], [[10, 1]]])
@@ -209,7 +209,7 @@ describe('the next scheduled time', () => {
   it('ends a series that no process has continued', async () => {
     const { leases } = worker()
     await world.advanceTo(10.5 * MINUTE)
-    await world.finish(leases.close())
+    await world.advanceUntilSettled(leases.close())
     await world.advanceTo(22 * MINUTE)
     does(succeed)
     worker()
@@ -220,7 +220,7 @@ describe('the next scheduled time', () => {
   it('ends a series even if it is too late to run itself', async () => {
     const { leases } = worker()
     await world.advanceTo(10.5 * MINUTE)
-    await world.finish(leases.close())
+    await world.advanceUntilSettled(leases.close())
     await world.advanceTo(22 * MINUTE)
     worker({ ...every(MINUTE), maxLateMs: 0 })
     await world.advanceTo(29 * MINUTE)
@@ -255,7 +255,7 @@ describe('an operator', () => {
     does(fail, succeed)
     worker(every(5 * MINUTE))
     await world.advanceTo(12 * MINUTE)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advanceTo(19 * MINUTE)
     expect([starts, givenUp()]).toEqual([['10@10', '12@12'], [[10, 1]]])
   })
@@ -264,7 +264,7 @@ describe('an operator', () => {
     does(fail, succeed)
     worker(every(5 * MINUTE))
     await world.advanceTo(12 * MINUTE)
-    await world.finish(operator().runNow('job', { retry: true }))
+    await world.advanceUntilSettled(operator().runNow('job', { retry: true }))
     await world.advanceTo(19 * MINUTE)
     expect([starts, givenUp()]).toEqual([['10@10', '10@12'], []])
   })
@@ -272,13 +272,13 @@ describe('an operator', () => {
   it('holds an attempt back with a pause, during which it stays planned and the process stays quiet', async () => {
     const { network } = worker(every(MINUTE, 2))
     await world.advanceTo(10.5 * MINUTE)
-    await world.act('pause')
+    await world.operate('pause')
     const before = network.calls.length
     await world.advanceTo(15 * MINUTE)
     expect(network.calls.length - before).toBeLessThan(40)
     expect([starts, (await details())?.nextAttemptAt]).toEqual([['10@10'], expect.any(Date)])
-    await world.act('resume')
-    expect(await world.problems()).toEqual([])
+    await world.operate('resume')
+    expect(await world.readProblems()).toEqual([])
     await world.advanceTo(19 * MINUTE)
     expect(starts).toEqual(['10@10', '10@15'])
   })
@@ -286,9 +286,9 @@ describe('an operator', () => {
   it('ends the series with a pause that outlasts the next scheduled time', async () => {
     worker()
     await world.advanceTo(10.5 * MINUTE)
-    await world.act('pause')
+    await world.operate('pause')
     await world.advanceTo(45 * MINUTE)
-    await world.act('resume')
+    await world.operate('resume')
     await world.advanceTo(49 * MINUTE)
     expect([starts, givenUp()]).toEqual([['10@10'], [[10, 1]]])
   })
@@ -296,11 +296,11 @@ describe('an operator', () => {
   it('can request a run during a long pause, and its attempt follows the resume', async () => {
     worker(every(MINUTE, 2))
     await world.advanceTo(MINUTE)
-    await world.act('pause')
+    await world.operate('pause')
     await world.advanceTo(32 * MINUTE)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advanceTo(36 * MINUTE)
-    await world.act('resume')
+    await world.operate('resume')
     await world.advanceTo(39 * MINUTE)
     expect(starts).toEqual(['32@32', '32@36'])
   })
@@ -308,9 +308,9 @@ describe('an operator', () => {
 
 describe('a run that is cut off', () => {
   const CUTS: Record<string, (node: Node) => unknown> = {
-    shutdown: ({ leases }) => world.finish(leases.close()),
+    shutdown: ({ leases }) => world.advanceUntilSettled(leases.close()),
     crash: ({ process }) => process.crash(),
-    revoke: () => world.finish(operator().revoke('job')),
+    revoke: () => world.advanceUntilSettled(operator().revoke('job')),
     maxHoldMs: () => world.advance(MINUTE),
   }
   const failWhenAborted: Work = (run) => untilAborted(run).then(fail)
@@ -354,9 +354,9 @@ describe('"Run failed"', () => {
     does(failAfter(10 * SECOND))
     worker(every(20 * SECOND, 13))
     await world.advanceTo(10 * MINUTE)
-    expect(await world.watch(6 * MINUTE, 5 * SECOND)).toEqual([''])
+    expect(await world.watchProblems(6 * MINUTE, 5 * SECOND)).toEqual([''])
     await world.advanceTo(18 * MINUTE)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: The last run failed .*broken$/)])
+    expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run failed: The last run failed .*broken$/)])
     expect([starts.length, (await details())?.failuresInARow]).toEqual([13, 1])
   })
 
@@ -364,27 +364,27 @@ describe('"Run failed"', () => {
     does(fail, fail, fail, fail, failAfter(30 * SECOND), succeed)
     worker()
     await world.advanceTo(19 * MINUTE)
-    expect(await world.watch(3 * MINUTE, 5 * SECOND)).toEqual(['Run failed'])
+    expect(await world.watchProblems(3 * MINUTE, 5 * SECOND)).toEqual(['Run failed'])
     await world.advanceTo(23 * MINUTE)
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
   })
 
   it('shows when an attempt is a minute overdue', async () => {
     const { leases } = worker()
     await world.advanceTo(10.5 * MINUTE)
-    await world.finish(leases.close())
-    expect(await world.watch(85 * SECOND)).toEqual([''])
+    await world.advanceUntilSettled(leases.close())
+    expect(await world.watchProblems(85 * SECOND)).toEqual([''])
     await world.advanceTo(12 * MINUTE + 5 * SECOND)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed/)])
+    expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run failed/)])
   })
 
   it('does not show while a deploy moves a further attempt to the next process', async () => {
     does(fail, untilAborted)
     const { leases } = worker()
     await world.advanceTo(11.5 * MINUTE)
-    await world.finish(leases.close())
-    expect(await world.watch(30 * SECOND)).toEqual([''])
+    await world.advanceUntilSettled(leases.close())
+    expect(await world.watchProblems(30 * SECOND)).toEqual([''])
     worker()
-    expect(await world.watch(2 * MINUTE)).toEqual([''])
+    expect(await world.watchProblems(2 * MINUTE)).toEqual([''])
   })
 })

@@ -6,7 +6,7 @@ import { createLeases, fixed, type LeaseStore, type ScheduleOptions, type system
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, ObservedCluster, pause, SECOND } from '../health/world.js'
+import { HOUR, MINUTE, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
 let world: ObservedCluster
 let runners: Node[]
@@ -24,7 +24,7 @@ function worker(options: ScheduleOptions = {}, name = 'job'): Node {
   const node = world.start()
   node.leases.schedule(name, HOUR, options, (run) => {
     runners.push(node)
-    return Promise.race([pause(node, 10 * MINUTE), untilAborted(run)])
+    return Promise.race([sleepOn(node, 10 * MINUTE), untilAborted(run)])
   })
   return node
 }
@@ -79,27 +79,27 @@ it('on a store without a clock, a process that has lost a run keeps trying to ac
 
 it('a request that a process already knows starts within five seconds after the shutdown of the running process', async () => {
   await loser()
-  await world.act('runNow')
+  await world.operate('runNow')
   await world.advance(30 * SECOND)
-  await world.finish((runners[0] as Node).leases.close())
-  expect(await world.until(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
+  await world.advanceUntilSettled((runners[0] as Node).leases.close())
+  expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
 })
 
 it('a known request starts within seconds after the run, although minHoldMs keeps the lease of a process that has died', async () => {
   await loser({ minHoldMs: 30 * MINUTE })
-  await world.act('runNow')
+  await world.operate('runNow')
   await world.advanceTo(HOUR + 10 * MINUTE + 100)
   runners[0]?.process.crash()
-  expect(await world.until(() => runners.length === 2)).toBeLessThan(11 * SECOND)
+  expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(11 * SECOND)
 })
 
 it('a time that came due during a manual run starts within five seconds after the shutdown of that run', async () => {
   for (let count = 0; count < 2; count++) worker({ ttlMs: HOUR })
   await world.advanceTo(55 * MINUTE)
-  await world.act('runNow')
+  await world.operate('runNow')
   await world.advanceTo(HOUR + SECOND)
-  await world.finish((runners[0] as Node).leases.close())
-  expect(await world.until(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
+  await world.advanceUntilSettled((runners[0] as Node).leases.close())
+  expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
 })
 
 const MOMENTS = [1, 9, 17, 26, 44].map((seconds) => seconds * SECOND)
@@ -109,9 +109,9 @@ it.each(MOMENTS)(
   async (ms) => {
     await loser({ ttlMs: HOUR })
     await world.advance(ms)
-    await world.act('runNow')
-    await world.finish((runners[0] as Node).leases.close())
-    expect(await world.until(() => runners.length === 2)).toBeLessThan(25.1 * SECOND)
+    await world.operate('runNow')
+    await world.advanceUntilSettled((runners[0] as Node).leases.close())
+    expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(25.1 * SECOND)
   },
 )
 
@@ -121,8 +121,8 @@ it.each(MOMENTS)(
     await loser({ ttlMs: HOUR })
     await world.advance(ms)
     runners[0]?.process.crash()
-    await world.finish(world.observer.leases.revoke('job', { force: true }))
-    expect(await world.until(() => world.events('run-interrupted').length === 1)).toBeLessThan(30.1 * SECOND)
+    await world.advanceUntilSettled(world.observer.leases.revoke('job', { force: true }))
+    expect(await world.advanceUntil(() => world.events('run-interrupted').length === 1)).toBeLessThan(30.1 * SECOND)
   },
 )
 

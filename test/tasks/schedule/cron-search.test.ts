@@ -3,7 +3,7 @@ import { Cron } from 'croner'
 import { expect, it } from 'vitest'
 import { nextTimes } from '../../../src/index.js'
 import { nextCronTime } from '../../../src/tasks/schedule/cron-search.js'
-import { DAY, HOUR, MINUTE } from '../health/world.js'
+import { DAY, HOUR, MINUTE } from '../health/observed-cluster.js'
 
 it.each([
   ['Europe/Berlin', '2030-03-31T01:00Z', 2],

@@ -1,8 +1,8 @@
 // Processes with different patterns for one job, and the cost of noticing them, in virtual time.
 import { expect, it, vi } from 'vitest'
-import { HOUR, MINUTE, ObservedCluster, SECOND } from '../health/world.js'
+import { HOUR, MINUTE, ObservedCluster, SECOND } from '../health/observed-cluster.js'
 
-const patternIn = async (world: ObservedCluster) => (await world.task('schedule')).pattern
+const patternIn = async (world: ObservedCluster) => (await world.readTaskStatus('schedule')).pattern
 
 it.each([
   ['runs last', 4.5 * MINUTE],
@@ -13,8 +13,8 @@ it.each([
   world.time.after(SECOND, () => old.leases.schedule('job', 5 * MINUTE, () => {}))
   world.time.after(newStartMs, () => current.leases.schedule('job', HOUR, () => {}))
   await world.advanceTo(5.1 * MINUTE)
-  await world.finish(old.leases.close())
-  expect(await world.watch(10 * MINUTE, 5 * SECOND)).toEqual([''])
+  await world.advanceUntilSettled(old.leases.close())
+  expect(await world.watchProblems(10 * MINUTE, 5 * SECOND)).toEqual([''])
   expect([await patternIn(world), world.events('run-skipped')]).toEqual(['every 1 h', []])
 })
 
@@ -24,7 +24,7 @@ it.each([false, true])('two live patterns do not keep overwriting each other (pa
   world.store = { ...world.store, acquire: writes }
   for (const everyMs of [7 * MINUTE, 10 * MINUTE]) world.start().leases.schedule('job', everyMs, () => {})
   await world.advanceTo(MINUTE)
-  if (isPaused) await world.act('pause')
+  if (isPaused) await world.operate('pause')
   await world.advanceTo(15 * MINUTE)
   writes.mockClear()
   await world.advanceTo(19 * MINUTE)

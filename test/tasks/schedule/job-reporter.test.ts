@@ -1,28 +1,28 @@
 // The warnings about a run say whether it starts again, and that a fence does not stop a repeat.
 import { beforeEach, expect, it } from 'vitest'
 import { fixed, type ScheduleOptions } from '../../../src/index.js'
-import { captureWarnings } from '../../core/printed.js'
-import { MINUTE, SECOND } from '../health/world.js'
-import { Tenants } from './each/tenants.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
+import { MINUTE, SECOND } from '../health/observed-cluster.js'
+import { TenantCluster } from './each/tenant-cluster.js'
 
 const RESTARTS = { restartInterrupted: true }
 const WILL_START = expect.stringMatching(/will start again[^`]*fence does not stop a repeat[^`]*$/)
 const WILL_NOT = expect.stringMatching(/will not start again.*`holdfast run-now .*fence does not stop a repeat/)
 
-let world: Tenants
+let world: TenantCluster
 let printed: string[]
 beforeEach(() => {
   printed = captureWarnings()
-  world = new Tenants()
-  world.add('1 0 1 1 *', 1)
+  world = new TenantCluster()
+  world.upsertEntries('1 0 1 1 *', 1)
   world.runMs = 10 * MINUTE
 })
 
 const warnings = (code = 'RUN_INTERRUPTED'): string[] => printed.filter((line) => line.startsWith(`HOLDFAST_${code}`))
 
 /** Starts a process, and gives it the time to start the run. */
-async function worker(options: ScheduleOptions): Promise<ReturnType<Tenants['worker']>> {
-  const node = world.worker(options, { onEvent: undefined })
+async function worker(options: ScheduleOptions): Promise<ReturnType<TenantCluster['startWorker']>> {
+  const node = world.startWorker(options, { onEvent: undefined })
   await world.advance(70 * SECOND)
   return node
 }
@@ -32,7 +32,7 @@ it.each([
   ['restartInterrupted', RESTARTS, WILL_START, 2],
   ['retryFailed', { retryFailed: fixed({ delayMs: SECOND }) }, WILL_START, 2],
 ])('with %s, the warning at a shutdown says whether the run starts again', async (_, options, warning, starts) => {
-  await world.finish((await worker(options)).leases.close())
+  await world.advanceUntilSettled((await worker(options)).leases.close())
   await worker(options)
   expect([warnings(), world.runs.length]).toEqual([[warning], starts])
 })
@@ -67,15 +67,15 @@ it.each([
 
 it('the warning about the run of a removed entry announces no restart', async () => {
   const { leases, refresh } = await worker(RESTARTS)
-  world.remove(1)
-  await world.finish(refresh().then(() => leases.close()))
+  world.removeEntries(1)
+  await world.advanceUntilSettled(refresh().then(() => leases.close()))
   await worker(RESTARTS)
   expect([warnings(), world.runs.length]).toEqual([[WILL_NOT], 1])
 })
 
 it('the warning about a failed run says that a fence does not stop its repeat', async () => {
   world.runMs = SECOND
-  world.fails = () => true
+  world.shouldFail = () => true
   await worker({})
   expect(warnings('WORK_FAILED')).toEqual([expect.stringMatching(/holdfast run-now .*fence does not stop a repeat/)])
 })

@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { createLeases, type OperatorClient, StoreError } from '../../../src/index.js'
 import type { Fault } from '../../../src/testing/index.js'
 import { MIDNIGHT, untilAborted } from '../cluster.js'
-import { DAY, MINUTE, ObservedCluster, SECOND } from '../health/world.js'
+import { DAY, MINUTE, ObservedCluster, SECOND } from '../health/observed-cluster.js'
 
 const PAST = new Date(MIDNIGHT - DAY)
 
@@ -18,7 +18,7 @@ class Scene extends ObservedCluster {
   })
 
   async runPast(): Promise<void> {
-    await this.finish(this.worker.runNow('job', { scheduledFor: PAST }))
+    await this.advanceUntilSettled(this.worker.runNow('job', { scheduledFor: PAST }))
     await this.advance(SECOND)
     this.runs = 0
   }
@@ -29,7 +29,7 @@ class Scene extends ObservedCluster {
   }
 
   async isPaused(): Promise<boolean> {
-    return (await this.finish(this.worker.inspect('job'))).scheduleDetails?.pausedAt !== undefined
+    return (await this.advanceUntilSettled(this.worker.inspect('job'))).scheduleDetails?.pausedAt !== undefined
   }
 }
 
@@ -57,10 +57,10 @@ async function loseEachReply(fault: Fault, { prepare, act, meanwhile, check }: C
     }
     const { leases, network } = scene.start({ faults })
     const operator = leases as OperatorClient
-    let result = await scene.finish(act(operator).catch((error) => error))
+    let result = await scene.advanceUntilSettled(act(operator).catch((error) => error))
     // An action that has failed in a read has changed nothing, so the operator repeats it.
     if (result instanceof StoreError && network.calls[lost - 1]?.operation === 'inspect')
-      result = await scene.finish(act(operator))
+      result = await scene.advanceUntilSettled(act(operator))
     await scene.advance(MINUTE / 2)
     await check(scene, result, await other)
   }
@@ -90,7 +90,7 @@ const CASES: Record<string, Case> = {
     check: async (scene, _, hasResumed) => expect(await scene.isPaused()).toBe(hasResumed !== true),
   },
   'resume does not undo a later pause': {
-    prepare: (scene) => scene.act('pause'),
+    prepare: (scene) => scene.operate('pause'),
     act: (operator) => operator.resume('job'),
     meanwhile: ({ worker }) => worker.pause('job'),
     check: async (scene, _, hasPaused) => expect(await scene.isPaused()).toBe(hasPaused === true),
@@ -101,19 +101,19 @@ const CASES: Record<string, Case> = {
     check: async (scene, _, other) => expect([await scene.isPaused(), scene.runs]).toEqual([true, other ? 1 : 0]),
   },
   'forget deletes the records, at the latest when it is repeated': {
-    prepare: (scene) => scene.finish(scene.job.stop()),
+    prepare: (scene) => scene.advanceUntilSettled(scene.job.stop()),
     act: (operator) => operator.forget('job'),
     async check(scene, result) {
-      if (result instanceof StoreError) await scene.act('forget')
+      if (result instanceof StoreError) await scene.operate('forget')
       else expect(result).toBe(true)
-      expect(await scene.keys()).toEqual([])
+      expect(await scene.listKeys()).toEqual([])
     },
   },
   'forget leaves a schedule that is in use': {
     prepare: (scene) => scene.advance(22 * SECOND), // shortly before the worker's poll
     act: (operator) => operator.forget('job').catch((error) => (error.code === 'LEASE_HELD' ? 'in use' : error)),
     meanwhile: (scene) => scene.poll(),
-    check: async (scene, result) => expect([result, (await scene.keys()).length]).toEqual(['in use', 2]),
+    check: async (scene, result) => expect([result, (await scene.listKeys()).length]).toEqual(['in use', 2]),
   },
   'revoke spares the next holder': {
     async prepare(scene) {
@@ -139,7 +139,7 @@ it('runNow writes a lost request again, although its time has had a manual run b
   network.next('acquire', { dropBefore: true })
   const requested = (leases as OperatorClient).runNow('job', { scheduledFor: PAST })
   await scene.advance(100)
-  await scene.act('pause')
+  await scene.operate('pause')
   await scene.advance(MINUTE)
   expect([await requested, scene.runs]).toEqual([true, 1])
 })
@@ -147,13 +147,13 @@ it('runNow writes a lost request again, although its time has had a manual run b
 it('pause writes again if the store has lost the record since the first write', async () => {
   const scene = new Scene()
   await scene.advance(SECOND)
-  for (const action of ['pause', 'resume'] as const) await scene.act(action)
+  for (const action of ['pause', 'resume'] as const) await scene.operate(action)
   const { leases, network } = scene.start()
   network.next('acquire', { dropAfter: true })
   const paused = (leases as OperatorClient).pause('job')
   await scene.advance(100)
   await scene.store.revoke('job#ctrl', { force: true })
-  expect([await scene.finish(paused), await scene.isPaused()]).toEqual([true, true])
+  expect([await scene.advanceUntilSettled(paused), await scene.isPaused()]).toEqual([true, true])
 })
 
 it("runNow returns false if another operator's request for that time is pending while its run starts", async () => {
@@ -164,16 +164,16 @@ it("runNow returns false if another operator's request for that time is pending 
   // The worker writes the request, takes the lease, records the start, and is slow to remove the request.
   scene.node.network.next('acquire', {}, {}, {}, { delayBeforeMs: 500 })
   const calls = [leases as OperatorClient, scene.worker].map((each) => each.runNow('job', { scheduledFor: PAST }))
-  expect(await scene.finish(Promise.all(calls))).toEqual([false, true])
+  expect(await scene.advanceUntilSettled(Promise.all(calls))).toEqual([false, true])
 })
 
 it('pause works after an earlier resume if its first read misses the record, as on a quorum during a write', async () => {
   const scene = new Scene()
   await scene.advance(SECOND)
-  for (const action of ['pause', 'resume'] as const) await scene.act(action)
+  for (const action of ['pause', 'resume'] as const) await scene.operate(action)
   await scene.advance(SECOND)
   let reads = 0
   const inspect = async (key: string) => (key === 'job#ctrl' && ++reads === 1 ? null : scene.store.inspect(key))
   const operator = createLeases({ store: { ...scene.store, inspect }, clock: scene.clock })
-  expect([await scene.finish(operator.pause('job')), await scene.isPaused()]).toEqual([true, true])
+  expect([await scene.advanceUntilSettled(operator.pause('job')), await scene.isPaused()]).toEqual([true, true])
 })

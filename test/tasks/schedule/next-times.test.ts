@@ -3,7 +3,7 @@ import { Cron } from 'croner'
 import { expect, it } from 'vitest'
 import { nextTimes, type Schedule } from '../../../src/index.js'
 import { MIDNIGHT } from '../cluster.js'
-import { MINUTE, ObservedCluster, pause, SECOND } from '../health/world.js'
+import { MINUTE, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
 const after = new Date('2026-03-28T00:00:00Z')
 const textsOf = (times: Date[]) => times.map((time) => time.toISOString().slice(5, 16))
@@ -129,7 +129,7 @@ function jobWith(work: (state: { isBroken: boolean }, markDone: () => void) => v
   }
   node.leases.schedule('job', { nextRun }, { restartInterrupted: true }, async ({ scheduledFor, markDone }) => {
     minutes.push(scheduledFor.getUTCMinutes())
-    await pause(node, SECOND)
+    await sleepOn(node, SECOND)
     work(state, markDone)
   })
   return { world, state, minutes }
@@ -155,7 +155,7 @@ it.each([false, true])('a nextRun that throws as a run ends does not repeat the 
   state.isBroken = false
   await world.advanceTo(2.5 * MINUTE)
   expect([minutes, world.events('run-interrupted')]).toEqual([[1, 2], []])
-  expect((await world.task('schedule')).runs.map(({ outcome }) => outcome)).toEqual(['ok', 'ok'])
+  expect((await world.readTaskStatus('schedule')).runs.map(({ outcome }) => outcome)).toEqual(['ok', 'ok'])
 })
 
 it('a nextRun that returns undefined after its last date runs that date', async () => {

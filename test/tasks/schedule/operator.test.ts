@@ -3,7 +3,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { type OperatorClient, type ScheduleOptions, StoreError } from '../../../src/index.js'
 import { seededRandom } from '../../../src/testing/index.js'
 import { type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
+import { HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
 let world: ObservedCluster
 /** The scheduled time of each start, in ms after midnight. */
@@ -18,19 +18,19 @@ beforeEach(() => {
 
 function worker(everyMs: number, runMs = SECOND, options: ScheduleOptions = {}, node = world.start()): Node {
   node.leases.schedule('job', everyMs, options, async (run) => {
-    starts.push(sinceMidnight(run.scheduledFor))
+    starts.push(msSinceMidnight(run.scheduledFor))
     mostRunning = Math.max(mostRunning, ++running)
-    await Promise.race([pause(node, runMs), untilAborted(run)])
+    await Promise.race([sleepOn(node, runMs), untilAborted(run)])
     running--
   })
   return node
 }
 
-const shown = async () => (await world.finish(world.observer.leases.inspect('job'))).scheduleDetails
+const shown = async () => (await world.advanceUntilSettled(world.observer.leases.inspect('job'))).scheduleDetails
 const minutes = () => starts.map((ms) => Math.round((10 * ms) / MINUTE) / 10)
 
 async function loseData(): Promise<void> {
-  for (const key of await world.keys()) {
+  for (const key of await world.listKeys()) {
     const replaces = (await world.store.inspect(key))?.claim ?? ''
     await world.store.acquire({ key, claim: 'loss', holder: 'loss', ttlMs: 1, meta: {}, replaces })
   }
@@ -40,8 +40,8 @@ describe('runNow', () => {
   it('starts one run within 30 seconds, for the time of the first request, and leaves the schedule alone', async () => {
     for (let count = 0; count < 3; count++) worker(10 * MINUTE)
     await world.advanceTo(MINUTE)
-    expect([await world.act('runNow'), await world.act('runNow')]).toEqual([true, false])
-    await world.until(() => starts.length > 0, 30 * SECOND)
+    expect([await world.operate('runNow'), await world.operate('runNow')]).toEqual([true, false])
+    await world.advanceUntil(() => starts.length > 0, 30 * SECOND)
     await world.advanceTo(11 * MINUTE)
     expect(minutes()).toEqual([1, 10])
     expect(await shown()).toMatchObject({
@@ -53,7 +53,7 @@ describe('runNow', () => {
   it('waits for a running run without disturbing its record, and skips no time that passes during its own', async () => {
     for (let count = 0; count < 2; count++) worker(3 * MINUTE, 100 * SECOND)
     await world.advanceTo(3.5 * MINUTE)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advanceTo(8.5 * MINUTE)
     expect([minutes(), mostRunning]).toEqual([[3, 3.5, 6], 1])
     expect((await shown())?.runs.map(({ outcome }) => outcome)).toEqual(['ok', 'ok', 'ok'])
@@ -68,18 +68,18 @@ describe('runNow', () => {
     async (_, runMs, minHoldMs) => {
       for (let count = 0; count < 2; count++) worker(10 * MINUTE, runMs, { maxLateMs: 0, minHoldMs })
       await world.advanceTo(9 * MINUTE)
-      await world.act('runNow')
+      await world.operate('runNow')
       await world.advanceTo(16 * MINUTE)
-      expect([minutes(), world.events('run-skipped'), await world.problems()]).toEqual([[9, 10], [], []])
+      expect([minutes(), world.events('run-skipped'), await world.readProblems()]).toEqual([[9, 10], [], []])
     },
   )
 
   it('does not excuse a time that no process starts soon after its run', async () => {
     const first = worker(10 * MINUTE, 3 * MINUTE, { maxLateMs: 0 })
     await world.advanceTo(9 * MINUTE)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advanceTo(11 * MINUTE)
-    await world.finish(first.leases.close())
+    await world.advanceUntilSettled(first.leases.close())
     await world.advanceTo(13 * MINUTE)
     worker(10 * MINUTE, SECOND, { maxLateMs: 0 })
     await world.advance(MINUTE)
@@ -89,9 +89,9 @@ describe('runNow', () => {
   it('does not wait for the minHoldMs of the last run, also if the process of that run is gone', async () => {
     const first = worker(HOUR, SECOND, { minHoldMs: 10 * MINUTE })
     await world.advanceTo(HOUR + MINUTE)
-    await world.finish(first.leases.close())
+    await world.advanceUntilSettled(first.leases.close())
     worker(HOUR, SECOND, { minHoldMs: 10 * MINUTE })
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advance(30 * SECOND)
     expect([minutes(), world.events('lost')]).toEqual([[60, 61], []])
   })
@@ -100,16 +100,16 @@ describe('runNow', () => {
     const node = world.start()
     node.leases.schedule('job', HOUR, { minHoldMs: 10 * MINUTE }, (run) => {
       run.markDone()
-      return starts.push(sinceMidnight(run.scheduledFor)) === 1 && pause(node, 2 * MINUTE)
+      return starts.push(msSinceMidnight(run.scheduledFor)) === 1 && sleepOn(node, 2 * MINUTE)
     })
     worker(HOUR, SECOND, { minHoldMs: 10 * MINUTE }, world.start({ aheadMs: -SECOND }))
     await world.advanceTo(HOUR + 6 * SECOND)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advanceTo(HOUR + 2 * MINUTE - SECOND)
     expect(minutes()).toEqual([60])
     await world.advanceTo(HOUR + 15 * MINUTE)
-    const lock = await world.finish(world.observer.leases.acquire('job'))
-    await world.act('runNow')
+    const lock = await world.advanceUntilSettled(world.observer.leases.acquire('job'))
+    await world.operate('runNow')
     await world.advance(2 * MINUTE)
     expect([minutes(), lock.held]).toEqual([[60, 60.1], true])
   })
@@ -120,22 +120,22 @@ describe('runNow', () => {
   ])('without a process, after a time %s', async (_, requestMs, expected) => {
     const first = worker(10 * MINUTE)
     await world.advanceTo(MINUTE)
-    await world.finish(first.leases.close())
+    await world.advanceUntilSettled(first.leases.close())
     await world.advanceTo(requestMs)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advanceTo(14 * MINUTE)
     worker(10 * MINUTE)
     await world.advance(2 * MINUTE)
-    expect([minutes(), (await shown())?.requestedAt, await world.problems()]).toEqual([expected, undefined, []])
+    expect([minutes(), (await shown())?.requestedAt, await world.readProblems()]).toEqual([expected, undefined, []])
   })
 
   it('is an extra run if a process is up, and a late run only waits for the key', async () => {
     worker(10 * MINUTE)
     await world.advanceTo(9 * MINUTE)
-    const lock = await world.finish(world.observer.leases.acquire('job'))
+    const lock = await world.advanceUntilSettled(world.observer.leases.acquire('job'))
     await world.advanceTo(13 * MINUTE)
-    await world.act('runNow')
-    await world.finish(lock.release())
+    await world.operate('runNow')
+    await world.advanceUntilSettled(lock.release())
     await world.advance(MINUTE)
     expect(minutes()).toEqual([10, 13])
   })
@@ -143,8 +143,8 @@ describe('runNow', () => {
   it('runs once if a pause follows it', async () => {
     worker(10 * MINUTE)
     await world.advanceTo(MINUTE)
-    await world.act('runNow')
-    await world.act('pause')
+    await world.operate('runNow')
+    await world.operate('pause')
     await world.advanceTo(HOUR)
     expect(minutes()).toEqual([1])
   })
@@ -152,34 +152,34 @@ describe('runNow', () => {
   it('is served by a job that is always due', async () => {
     worker(SECOND, 1, { minHoldMs: 5 * SECOND })
     await world.advanceTo(2_500)
-    await world.act('runNow')
-    await world.until(() => starts.some((ms) => ms % SECOND !== 0), 30 * SECOND)
+    await world.operate('runNow')
+    await world.advanceUntil(() => starts.some((ms) => ms % SECOND !== 0), 30 * SECOND)
   })
 
   it('shows as waiting without a process, and makes up for a run that was too late', async () => {
     const first = worker(10 * MINUTE)
     await world.advanceTo(MINUTE)
-    await world.finish(first.leases.close())
+    await world.advanceUntilSettled(first.leases.close())
     await world.advanceTo(13 * MINUTE)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advance(MINUTE)
     expect((await shown())?.requestedAt).toBeInstanceOf(Date)
     worker(10 * MINUTE, SECOND, { maxLateMs: 0 })
     await world.advance(5 * SECOND)
-    expect([minutes(), await world.problems()]).toEqual([[13], []])
+    expect([minutes(), await world.readProblems()]).toEqual([[13], []])
   })
 
   it('is restarted after a shutdown with restartInterrupted, but not before a pause ends', async () => {
     const first = worker(HOUR, MINUTE, { restartInterrupted: true })
     await world.advanceTo(MINUTE)
-    await world.act('pause')
-    await world.act('runNow')
-    await world.until(() => running)
-    await world.finish(first.leases.close())
+    await world.operate('pause')
+    await world.operate('runNow')
+    await world.advanceUntil(() => running)
+    await world.advanceUntilSettled(first.leases.close())
     worker(HOUR, MINUTE, { restartInterrupted: true })
     await world.advance(3 * MINUTE)
     expect(minutes()).toEqual([1])
-    await world.act('resume')
+    await world.operate('resume')
     await world.advance(3 * MINUTE)
     expect(minutes()).toEqual([1, 1])
   })
@@ -187,7 +187,7 @@ describe('runNow', () => {
   it('is not repeated by a process that read the request before another process served it', async () => {
     const slow = worker(HOUR)
     await world.advanceTo(SECOND)
-    await world.act('runNow')
+    await world.operate('runNow')
     // The poll, and then a read whose two halves are ten seconds apart.
     slow.network.next('inspect', {}, { delayBeforeMs: 10 * SECOND }, {}, { delayBeforeMs: 10 * SECOND })
     await world.advanceTo(26 * SECOND)
@@ -203,7 +203,7 @@ describe('runNow', () => {
     await world.advanceTo(5_500)
     let requests = 0
     for (; world.time.nowMs < 5 * MINUTE; await world.advance(17 * SECOND))
-      requests += Number(await world.act('runNow'))
+      requests += Number(await world.operate('runNow'))
     await world.advance(MINUTE)
     expect([new Set(starts).size, mostRunning]).toEqual([starts.length, 1])
     expect(starts.filter((ms) => ms % (20 * SECOND) !== 0)).toHaveLength(requests)
@@ -216,7 +216,7 @@ describe('an action of the client that has the schedule', () => {
   it('runNow works at the very first start, and never waits for the poll', async () => {
     const leases = own()
     for (const count of [1, 2]) {
-      expect(await world.finish(leases.runNow('job'))).toBe(true)
+      expect(await world.advanceUntilSettled(leases.runNow('job'))).toBe(true)
       await world.advance(2 * SECOND)
       expect(starts).toHaveLength(count)
     }
@@ -225,21 +225,21 @@ describe('an action of the client that has the schedule', () => {
   it('pause works at the very first start, and shows as soon as it has returned', async () => {
     const node = worker(MINUTE)
     node.network.next('acquire', { delayBeforeMs: 500 })
-    expect(await world.finish((node.leases as OperatorClient).pause('job'))).toBe(true)
+    expect(await world.advanceUntilSettled((node.leases as OperatorClient).pause('job'))).toBe(true)
     expect((await shown())?.pausedAt).toBeInstanceOf(Date)
     await world.advance(5 * MINUTE)
     expect(starts).toEqual([])
   })
 
   it('returns while a lock of the same key keeps the schedule from writing its record', async () => {
-    await world.finish(world.observer.leases.acquire('job'))
-    expect(await world.finish(own().pause('job'))).toBe(true)
+    await world.advanceUntilSettled(world.observer.leases.acquire('job'))
+    expect(await world.advanceUntilSettled(own().pause('job'))).toBe(true)
   })
 
   it('is rejected if the schedule was stopped before its first start', async () => {
     const leases = world.start().leases as OperatorClient
     void leases.schedule('job', MINUTE, () => {}).stop()
-    await expect(world.finish(leases.runNow('job'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+    await expect(world.advanceUntilSettled(leases.runNow('job'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   })
 })
 
@@ -249,9 +249,9 @@ describe('a pause', () => {
     await world.advanceTo(MINUTE - SECOND)
     network.next('acquire', ...Array(write).fill({}), { delayBeforeMs: 800 })
     await world.advanceTo(MINUTE + 100)
-    await world.act('pause')
+    await world.operate('pause')
     await world.advanceTo(2.5 * MINUTE)
-    await world.act('resume')
+    await world.operate('resume')
     await world.advanceTo(3.5 * MINUTE)
     expect([minutes(), (await shown())?.runs.length, world.events('run-interrupted')]).toEqual([[3], 1, []])
   })
@@ -259,13 +259,13 @@ describe('a pause', () => {
   it('lets one request start one run after a revoke, and keeps the restart for its end', async () => {
     worker(HOUR, MINUTE, { restartInterrupted: true })
     await world.advanceTo(HOUR + SECOND)
-    await world.act('pause')
-    await world.finish(world.observer.leases.revoke('job'))
+    await world.operate('pause')
+    await world.advanceUntilSettled(world.observer.leases.revoke('job'))
     await world.advanceTo(62 * MINUTE)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advanceTo(70 * MINUTE)
     expect(minutes()).toEqual([60, 62])
-    await world.act('resume')
+    await world.operate('resume')
     await world.advanceTo(80 * MINUTE)
     expect(minutes()).toEqual([60, 62, 60])
   })
@@ -273,14 +273,14 @@ describe('a pause', () => {
   it('that outlasts the limit for a restart leaves the outcome of a manual run alone', async () => {
     worker(30 * HOUR, MINUTE, { restartInterrupted: true })
     await world.advanceTo(SECOND)
-    await world.act('runNow')
-    await world.until(() => running)
-    await world.act('pause')
-    await world.finish(world.observer.leases.revoke('job'))
+    await world.operate('runNow')
+    await world.advanceUntil(() => running)
+    await world.operate('pause')
+    await world.advanceUntilSettled(world.observer.leases.revoke('job'))
     await world.advanceTo(25 * HOUR)
-    await world.act('runNow')
+    await world.operate('runNow')
     await world.advance(2 * MINUTE)
-    await world.act('resume')
+    await world.operate('resume')
     await world.advance(MINUTE)
     expect((await shown())?.runs.map(({ outcome }) => outcome)).toEqual(['ok', 'interrupted'])
     expect(world.events('run-given-up')).toHaveLength(1)
@@ -290,7 +290,7 @@ describe('a pause', () => {
     worker(HOUR)
     await world.advanceTo(MINUTE)
     for (const action of ['pause', 'resume', 'pause'] as const) {
-      await world.act(action)
+      await world.operate(action)
       await world.advance(HOUR)
     }
     expect([minutes(), world.events('schedule-misconfigured')]).toEqual([[120], []])
@@ -299,7 +299,7 @@ describe('a pause', () => {
     expect(world.events('schedule-misconfigured')).toMatchObject([
       { problem: expect.stringContaining('lost its pause') },
     ])
-    expect([minutes(), await world.act('pause')]).toEqual([[120], true])
+    expect([minutes(), await world.operate('pause')]).toEqual([[120], true])
   })
 
   it('can be set within 30 seconds after the store has lost the record of an idle job', async () => {
@@ -307,16 +307,16 @@ describe('a pause', () => {
     await world.advanceTo(MINUTE)
     await loseData()
     await world.advance(30 * SECOND)
-    expect(await world.act('pause')).toBe(true)
+    expect(await world.operate('pause')).toBe(true)
   })
 
   it.each([true, false])('hides a time of the old pattern from a new process (resumed: %s)', async (isResumed) => {
     const first = worker(5 * MINUTE)
     await world.advanceTo(MINUTE)
-    await world.act('pause')
-    await world.finish(first.leases.close())
+    await world.operate('pause')
+    await world.advanceUntilSettled(first.leases.close())
     await world.advanceTo(6 * MINUTE)
-    if (isResumed) await world.act('resume')
+    if (isResumed) await world.operate('resume')
     worker(HOUR)
     await world.advance(MINUTE)
     expect([(await shown())?.pattern, world.events('run-skipped')]).toEqual(['every 1 h', []])
@@ -325,16 +325,16 @@ describe('a pause', () => {
   it('survives a deploy, is no problem, allows a manual run, and is not made up for', async () => {
     const first = worker(5 * MINUTE)
     await world.advanceTo(10 * MINUTE - 100)
-    expect([await world.act('pause'), await world.act('pause')]).toEqual([true, false])
+    expect([await world.operate('pause'), await world.operate('pause')]).toEqual([true, false])
     await world.advanceTo(11 * MINUTE)
-    await world.finish(first.leases.close())
+    await world.advanceUntilSettled(first.leases.close())
     worker(5 * MINUTE)
     await world.advanceTo(12 * MINUTE)
-    await world.act('runNow')
-    expect(await world.watch(4 * MINUTE, 30 * SECOND)).toEqual([''])
+    await world.operate('runNow')
+    expect(await world.watchProblems(4 * MINUTE, 30 * SECOND)).toEqual([''])
     expect((await shown())?.pausedAt).toBeInstanceOf(Date)
-    expect([await world.act('resume'), await world.act('resume')]).toEqual([true, false])
-    expect(await world.watch(5 * MINUTE, 10 * SECOND)).toEqual([''])
+    expect([await world.operate('resume'), await world.operate('resume')]).toEqual([true, false])
+    expect(await world.watchProblems(5 * MINUTE, 10 * SECOND)).toEqual([''])
     expect([minutes(), world.events('run-skipped')]).toEqual([[5, 12, 20], []])
   })
 
@@ -343,23 +343,23 @@ describe('a pause', () => {
     world.store = { ...store, inspect: (key) => store.inspect(key === 'job#ctrl' ? 'unknown' : key) }
     world.start({ holder: 'old' }).leases.schedule('job', MINUTE, () => Promise.reject(new Error('broken')))
     await world.advanceTo(1.5 * MINUTE)
-    await world.act('pause')
-    expect(await world.problems()).toEqual([])
+    await world.operate('pause')
+    expect(await world.readProblems()).toEqual([])
     await world.advanceTo(2.5 * MINUTE)
-    expect(await world.problems()).toEqual([
+    expect(await world.readProblems()).toEqual([
       expect.stringMatching(/^Run failed: .* broken$/),
       expect.stringMatching(/^Pause ignored: old started a run/),
     ])
-    await world.act('resume')
-    await world.act('pause')
-    expect(await world.problems()).toEqual([])
+    await world.operate('resume')
+    await world.operate('pause')
+    expect(await world.readProblems()).toEqual([])
   })
 
   it('shows the pattern of the latest deploy', async () => {
     const first = worker(2 * MINUTE)
     await world.advanceTo(SECOND)
-    await world.act('pause')
-    await world.finish(first.leases.close())
+    await world.operate('pause')
+    await world.advanceUntilSettled(first.leases.close())
     await world.advanceTo(3 * MINUTE)
     worker(MINUTE)
     await world.advance(5 * SECOND)
@@ -368,13 +368,13 @@ describe('a pause', () => {
 
   it('holds back the restart of an interrupted run until it ends', async () => {
     const first = worker(5 * MINUTE, MINUTE, { restartInterrupted: true })
-    await world.until(() => running, HOUR)
-    await world.act('pause')
-    await world.finish(first.leases.close())
+    await world.advanceUntil(() => running, HOUR)
+    await world.operate('pause')
+    await world.advanceUntilSettled(first.leases.close())
     worker(5 * MINUTE, MINUTE, { restartInterrupted: true })
     await world.advanceTo(11 * MINUTE)
     expect(minutes()).toEqual([5])
-    await world.act('resume')
+    await world.operate('resume')
     await world.advanceTo(14 * MINUTE)
     expect(minutes()).toEqual([5, 5])
   })
@@ -382,12 +382,12 @@ describe('a pause', () => {
   it('that ends without a process is a problem, and is not made up for by a later process', async () => {
     const first = worker(5 * MINUTE)
     await world.advanceTo(MINUTE)
-    await world.act('pause')
-    await world.finish(first.leases.close())
+    await world.operate('pause')
+    await world.advanceUntilSettled(first.leases.close())
     await world.advanceTo(6 * MINUTE)
-    await world.act('resume')
+    await world.operate('resume')
     await world.advanceTo(8 * MINUTE)
-    expect(await world.problems()).toEqual([expect.stringMatching(/^Run missed: The schedule was resumed/)])
+    expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run missed: The schedule was resumed/)])
     worker(5 * MINUTE)
     await world.advanceTo(11 * MINUTE)
     expect(minutes()).toEqual([10])
@@ -414,40 +414,40 @@ describe('forget', () => {
     start(node)
     await world.advance(100 * SECOND)
     const inUse = { code: 'LEASE_HELD', message: expect.stringMatching(/^"job" is in use by a\./) }
-    await expect(world.act('forget')).rejects.toMatchObject(inUse)
-    await expect(world.act('forget')).rejects.toMatchObject(inUse)
-    await world.finish(node.leases.close())
+    await expect(world.operate('forget')).rejects.toMatchObject(inUse)
+    await expect(world.operate('forget')).rejects.toMatchObject(inUse)
+    await world.advanceUntilSettled(node.leases.close())
     await world.advance(2 * MINUTE)
-    expect([await world.act('forget'), await world.act('forget')]).toEqual([true, false])
-    expect([await world.keys(), await shown()]).toEqual([[], undefined])
+    expect([await world.operate('forget'), await world.operate('forget')]).toEqual([true, false])
+    expect([await world.listKeys(), await shown()]).toEqual([[], undefined])
   })
 
   it('also ends a pause, so that a new schedule of that name runs', async () => {
     const first = worker(MINUTE)
     await world.advance(SECOND)
-    await world.act('pause')
-    await expect(world.act('forget')).rejects.toThrow('is in use')
-    await world.finish(first.leases.close())
-    await world.act('forget')
+    await world.operate('pause')
+    await expect(world.operate('forget')).rejects.toThrow('is in use')
+    await world.advanceUntilSettled(first.leases.close())
+    await world.operate('forget')
     worker(MINUTE)
-    await world.until(() => running)
+    await world.advanceUntil(() => running)
   })
 })
 
 it.each(['runNow', 'pause', 'resume'] as const)(
   '%s rejects a name that is no schedule, and writes nothing',
   async (action) => {
-    await expect(world.act(action, 'typo')).rejects.toThrow(/^name must be the name of a schedule .*"typo"/)
-    await expect(world.act(action, '')).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
-    expect(await world.keys()).toEqual([])
+    await expect(world.operate(action, 'typo')).rejects.toThrow(/^name must be the name of a schedule .*"typo"/)
+    await expect(world.operate(action, '')).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+    expect(await world.listKeys()).toEqual([])
   },
 )
 
 it("an action leaves an application's lock of the record's key alone", async () => {
   const { leases } = worker(MINUTE)
-  const lock = await world.finish(leases.acquire('job#ctrl', { meta: { pausedAt: 1 } }))
+  const lock = await world.advanceUntilSettled(leases.acquire('job#ctrl', { meta: { pausedAt: 1 } }))
   await world.advance(SECOND)
-  await expect(world.act('pause')).rejects.toMatchObject({ code: 'LEASE_HELD' })
+  await expect(world.operate('pause')).rejects.toMatchObject({ code: 'LEASE_HELD' })
   await world.advanceTo(1.5 * MINUTE)
   expect([lock.held, minutes()]).toEqual([true, [1]])
 })

@@ -1,7 +1,7 @@
 // The outcome of a scheduled run is recorded and reported: after a shutdown, a crash, a failure, or a run that hangs.
 import { beforeEach, expect, it } from 'vitest'
 import { type CurrentRun, type ScheduleOptions, StoreError } from '../../../src/index.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { Cluster, MIDNIGHT, type Node } from '../cluster.js'
 
 const [MINUTE, HOUR, DAY] = [60_000, 3_600_000, 86_400_000]
@@ -21,7 +21,7 @@ const hangsOnce: Work = () => starts.length === 1 && new Promise(() => {})
 const minutes = () => starts.map(({ minute }) => minute)
 const advanceTo = (minute: number) => cluster.advance(minute * MINUTE - cluster.time.nowMs)
 const silent = () => cluster.start({ onEvent: undefined })
-const shown = async () => (await cluster.finish(cluster.start().leases.inspect('report'))).schedule
+const shown = async () => (await cluster.advanceUntilSettled(cluster.start().leases.inspect('report'))).schedule
 const reasons = () => cluster.events('run-interrupted').map(({ because }) => because)
 
 function worker(
@@ -52,23 +52,25 @@ it("list shows a stopped schedule under its name, in order, and keeps the user's
   const { task, leases } = worker(lasting(1))
   leases.partition('orders', { count: 1 })
   await advanceTo(1.5)
-  await cluster.finish(task.stop())
-  await cluster.finish(leases.acquire(['page#last', 'report 2', 'report#a', 'reports'], { meta: { last: 1 } }))
+  await cluster.advanceUntilSettled(task.stop())
+  await cluster.advanceUntilSettled(
+    leases.acquire(['page#last', 'report 2', 'report#a', 'reports'], { meta: { last: 1 } }),
+  )
   const keys = async (prefix: string) => {
     const found: string[] = []
     for await (const { key, schedule } of leases.list({ prefix })) found.push(schedule ? `${key} (schedule)` : key)
     return found
   }
   const all = ['orders#0', 'orders#members', 'page#last', 'report (schedule)', 'report 2', 'report#a', 'reports']
-  expect(await cluster.finish(keys(''))).toEqual(all)
-  expect(await cluster.finish(keys('report#'))).toEqual(['report#a'])
+  expect(await cluster.advanceUntilSettled(keys(''))).toEqual(all)
+  expect(await cluster.advanceUntilSettled(keys('report#'))).toEqual(['report#a'])
 })
 
 it('a healthy job prints nothing, also at a shutdown between two runs', async () => {
   const printed = captureWarnings()
   const [first] = [worker(lasting(20_000), {}, silent()), worker(lasting(20_000), {}, silent())]
   await advanceTo(2.5)
-  await cluster.finish(first.leases.close())
+  await cluster.advanceUntilSettled(first.leases.close())
   await advanceTo(4.5)
   expect([minutes(), printed]).toEqual([[1, 2, 3, 4], []])
 })
@@ -99,7 +101,7 @@ it('a run that close cuts off is printed and recorded, and not repeated', async 
   const printed = captureWarnings()
   const { leases } = worker(lasting(20_000), {}, silent())
   await advanceTo(1.1)
-  await cluster.finish(leases.close())
+  await cluster.advanceUntilSettled(leases.close())
   worker(lasting(1), {}, silent())
   await advanceTo(1.9)
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_RUN_INTERRUPTED: the run of "report" .* shut down/)])
@@ -127,7 +129,7 @@ it('a run is finished although five shutdowns in a row interrupt it', async () =
   for (let i = 0; i < 6; i++) worker(lasting(10 * MINUTE), { everyMs: HOUR, restartInterrupted: true })
   await advanceTo(61)
   for (let i = 0; i < 5; i++) {
-    await cluster.finish((starts.at(-1) as { node: Node }).node.leases.close())
+    await cluster.advanceUntilSettled((starts.at(-1) as { node: Node }).node.leases.close())
     await cluster.advance(20_000)
   }
   await advanceTo(80)
@@ -151,8 +153,8 @@ it.each([
 ])('2.5 days after an interruption, with maxLateMs %s the run has %i starts', async (maxLateMs, count) => {
   const options = { everyMs: 7 * DAY, restartInterrupted: true, maxLateMs }
   const first = worker(lasting(HOUR), options)
-  await cluster.until(() => starts.length === 1, 8 * DAY)
-  await cluster.finish(first.leases.close())
+  await cluster.advanceUntil(() => starts.length === 1, 8 * DAY)
+  await cluster.advanceUntilSettled(first.leases.close())
   await cluster.advance(2.5 * DAY)
   worker(lasting(1), options)
   await cluster.advance(MINUTE)
@@ -169,7 +171,7 @@ it.each([
   }
   const first = worker(work, { restartInterrupted: true })
   await advanceTo(1.01)
-  await cluster.finish(first.leases.close())
+  await cluster.advanceUntilSettled(first.leases.close())
   worker(work, { restartInterrupted: true })
   await advanceTo(1.9)
   expect([minutes(), (await shown())?.lastRun?.outcome]).toEqual([expected, outcome])
@@ -182,8 +184,10 @@ it.each([
   ['a short close', 8_000, 'interrupted', 4_500],
 ])('with finishOnShutdown, after %s a run of %i ms is %s', async (how, workMs, outcome, tookMs) => {
   const { leases, task, process } = worker(lasting(workMs), { finishOnShutdown: true })
-  await cluster.until(() => starts.length === 1)
-  await cluster.finish(how === 'stop' ? task.stop() : leases.close(how === 'close' ? {} : { drainMs: 5_000 }))
+  await cluster.advanceUntil(() => starts.length === 1)
+  await cluster.advanceUntilSettled(
+    how === 'stop' ? task.stop() : leases.close(how === 'close' ? {} : { drainMs: 5_000 }),
+  )
   expect((await shown())?.lastRun).toMatchObject({ outcome, durationMs: expect.closeTo(tookMs, -2) })
   expect(process.keepsAlive).toBe(false)
 })
@@ -306,7 +310,7 @@ it('without maxHoldMs, a process starts no second run beside one that has lost i
 
 it('a second schedule of the same name in one client is reported, unless the first was stopped', async () => {
   const node = cluster.start()
-  await cluster.finish(worker(lasting(1), {}, node).task.stop())
+  await cluster.advanceUntilSettled(worker(lasting(1), {}, node).task.stop())
   worker(lasting(1), {}, node)
   expect(cluster.events('schedule-misconfigured')).toEqual([])
   worker(lasting(1), {}, node)

@@ -2,9 +2,9 @@
 import { beforeEach, expect, it } from 'vitest'
 import type { OperatorClient, ScheduleOptions } from '../../../src/index.js'
 import { detectProblems } from '../../../src/tasks/health/problems.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
+import { HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
 let world: ObservedCluster
 /** The scheduled time of each start, in hours after midnight. */
@@ -18,8 +18,8 @@ beforeEach(() => {
 
 function worker(options: ScheduleOptions = {}, node = world.start()): Node {
   node.leases.schedule('job', 2 * HOUR, options, async (run) => {
-    starts.push(sinceMidnight(run.scheduledFor) / HOUR)
-    await Promise.race([pause(node, 10 * SECOND), untilAborted(run)])
+    starts.push(msSinceMidnight(run.scheduledFor) / HOUR)
+    await Promise.race([sleepOn(node, 10 * SECOND), untilAborted(run)])
     if (isBroken) throw new Error('broken')
   })
   return node
@@ -28,12 +28,12 @@ function worker(options: ScheduleOptions = {}, node = world.start()): Node {
 async function workUntil(ms: number, options?: ScheduleOptions, node?: Node): Promise<void> {
   const { leases } = worker(options, node)
   await world.advanceTo(ms)
-  await world.finish(leases.close())
+  await world.advanceUntilSettled(leases.close())
 }
 
 const hour = (count: number) => new Date(MIDNIGHT + count * HOUR)
 const operator = () => world.observer.leases as OperatorClient
-const request = (scheduledFor: Date | string) => world.finish(operator().runNow('job', { scheduledFor }))
+const request = (scheduledFor: Date | string) => world.advanceUntilSettled(operator().runNow('job', { scheduledFor }))
 const stored = async () => (await world.store.inspect('job#ctrl'))?.meta
 const commandFor = (name: string, count: number) =>
   `holdfast run-now ${name} --scheduled-for ${hour(count).toISOString()}`
@@ -43,9 +43,9 @@ it('a skipped time runs once with its own scheduledFor, and the schedule stays a
   await world.advanceTo(3.5 * HOUR)
   for (let count = 0; count < 3; count++) worker()
   await world.advance(SECOND)
-  expect([await request(hour(2)), await request(hour(1)), await world.act('runNow')]).toEqual([true, false, false])
+  expect([await request(hour(2)), await request(hour(1)), await world.operate('runNow')]).toEqual([true, false, false])
   await world.advanceTo(4.1 * HOUR)
-  expect([starts, await world.problems()]).toEqual([[2, 4], []])
+  expect([starts, await world.readProblems()]).toEqual([[2, 4], []])
 })
 
 // Holdfast 1.0.0 reads only `requestedAt` and `retriedAt`, and drops a retry of a time whose latest run has succeeded.
@@ -58,7 +58,7 @@ it.each([
   await workUntil(3.5 * HOUR)
   await request(hour(time))
   expect(await stored()).toEqual({ control: 1, requestedAt: +hour(time), [field]: expect.closeTo(+hour(3.5), -3) })
-  expect((await world.problems()).join()).not.toContain('has waited')
+  expect((await world.readProblems()).join()).not.toContain('has waited')
   await workUntil(4.1 * HOUR)
   expect([starts, await stored()]).toEqual([[2, time, 4], { control: 1 }])
 })
@@ -83,12 +83,17 @@ it('a failure stays a problem while more earlier times are run than the history 
     await request(hour(-count))
     await world.advance(MINUTE)
   }
-  expect([starts.length, detectProblems(await world.facts())]).toMatchObject([13, [{ command: commandFor('job', 2) }]])
+  expect([starts.length, detectProblems(await world.readHealth())]).toMatchObject([
+    13,
+    [{ command: commandFor('job', 2) }],
+  ])
 })
 
 it('all newer failures stay in the history while earlier times are run, and later runs push them out', async () => {
   const failedTimes = async () =>
-    (await world.task('schedule')).runs.filter(({ outcome }) => outcome === 'failed').map((run) => run.scheduledMs)
+    (await world.readTaskStatus('schedule')).runs
+      .filter(({ outcome }) => outcome === 'failed')
+      .map((run) => run.scheduledMs)
   isBroken = true
   worker()
   await world.advanceTo(6.1 * HOUR)
@@ -107,17 +112,19 @@ it('a run that a shutdown interrupted stays a problem after an earlier time has 
   await workUntil(2 * HOUR + SECOND)
   await request(hour(0))
   await workUntil(2.5 * HOUR)
-  expect(detectProblems(await world.facts())).toMatchObject([{ name: 'Run failed', command: commandFor('job', 2) }])
+  expect(detectProblems(await world.readHealth())).toMatchObject([
+    { name: 'Run failed', command: commandFor('job', 2) },
+  ])
 })
 
 it('ten shutdowns of one run are a problem, although the history keeps older runs in place of its attempts', async () => {
   await workUntil(4 * HOUR + SECOND, { restartInterrupted: true })
   for (let count = 2; count <= 10; count++) {
-    expect(await world.problems()).toEqual([])
+    expect(await world.readProblems()).toEqual([])
     await workUntil(4 * HOUR + count * SECOND, { restartInterrupted: true })
   }
-  expect((await world.task('schedule')).runs.at(-1)?.outcome).toBe('ok')
-  expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: None of the last 10 runs/)])
+  expect((await world.readTaskStatus('schedule')).runs.at(-1)?.outcome).toBe('ok')
+  expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run failed: None of the last 10 runs/)])
 })
 
 it.each(['2026-01-01T00:00Z', '2026-01-01T05:30:00.000+05:30', '2025-12-31 19:00:00-05', '2026-01-01 01:00:00 +0100'])(
@@ -141,8 +148,8 @@ it.each([
   [{ scheduledFor: hour(0), retry: true }, /cannot be combined with retry/],
 ])('runNow with %j is rejected, also while a request is pending', async (options, message) => {
   await workUntil(MINUTE)
-  await world.act('runNow')
-  await expect(world.finish(operator().runNow('job', options as never))).rejects.toMatchObject({
+  await world.operate('runNow')
+  await expect(world.advanceUntilSettled(operator().runNow('job', options as never))).rejects.toMatchObject({
     code: 'INVALID_ARGUMENT',
     option: 'scheduledFor',
     message: expect.stringMatching(message),
@@ -155,7 +162,7 @@ it("warnings and problems give the command with the time and the client's prefix
   const printed = captureWarnings()
   await workUntil(2 * HOUR + SECOND, {}, printing())
   await world.advanceTo(5.5 * HOUR)
-  expect(detectProblems(await world.facts()).map(({ name, command }) => [name, command])).toEqual([
+  expect(detectProblems(await world.readHealth()).map(({ name, command }) => [name, command])).toEqual([
     ['Run failed', commandFor('shop/job', 2)],
     ['Run missed', undefined],
   ])
@@ -177,13 +184,15 @@ it('a warning gives no command for a run that restarts by itself, until that run
 it('a time that waits for a manual run gets no command, because it starts by itself', async () => {
   const node = world.start()
   node.leases.schedule('job', 2 * HOUR, async ({ scheduledFor }) => {
-    starts.push(sinceMidnight(scheduledFor) / HOUR)
-    await pause(node, 10 * MINUTE)
+    starts.push(msSinceMidnight(scheduledFor) / HOUR)
+    await sleepOn(node, 10 * MINUTE)
   })
   await world.advanceTo(2 * HOUR - MINUTE)
   await request(hour(0))
   await world.advance(5 * MINUTE)
-  expect(detectProblems(await world.facts())).toEqual([{ name: 'Run missed', key: 'job', detail: expect.any(String) }])
+  expect(detectProblems(await world.readHealth())).toEqual([
+    { name: 'Run missed', key: 'job', detail: expect.any(String) },
+  ])
   await world.advance(20 * MINUTE)
   expect(starts).toEqual([0, 2])
 })
@@ -196,7 +205,7 @@ it.each([
   const printed = captureWarnings()
   worker()
   await world.advanceTo(HOUR)
-  await world.finish(operator().runNow('job', second as never))
+  await world.advanceUntilSettled(operator().runNow('job', second as never))
   await world.advance(MINUTE)
   expect(starts.map(Math.round)).toEqual([1])
   expect(printed).toEqual(Array(count).fill(expect.stringContaining('runNow(name, { scheduledFor })')))

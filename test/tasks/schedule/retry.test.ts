@@ -2,7 +2,7 @@
 import { beforeEach, expect, it } from 'vitest'
 import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../../src/index.js'
 import { type Node, untilAborted } from '../cluster.js'
-import { DAY, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
+import { DAY, MINUTE, msSinceMidnight, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
 let world: ObservedCluster
 /** The scheduled time of each start, in minutes after midnight. */
@@ -17,16 +17,16 @@ beforeEach(() => {
 function worker(runMs = SECOND, options: ScheduleOptions = {}): Node {
   const node = world.start()
   node.leases.schedule('job', 10 * MINUTE, options, async (run) => {
-    starts.push(Math.round(sinceMidnight(run.scheduledFor) / MINUTE))
-    await Promise.race([pause(node, runMs), untilAborted(run)])
+    starts.push(Math.round(msSinceMidnight(run.scheduledFor) / MINUTE))
+    await Promise.race([sleepOn(node, runMs), untilAborted(run)])
     if (isBroken) throw new Error('broken')
   })
   return node
 }
 
 const operator = () => world.observer.leases as OperatorClient
-const retry = () => world.finish(operator().runNow('job', { retry: true }))
-const shown = () => world.finish(operator().inspect('job'))
+const retry = () => world.advanceUntilSettled(operator().runNow('job', { retry: true }))
+const shown = () => world.advanceUntilSettled(operator().inspect('job'))
 
 it('a retry repeats the failed time once, shows in the history, and does not move the schedule', async () => {
   for (let count = 0; count < 3; count++) worker()
@@ -34,7 +34,7 @@ it('a retry repeats the failed time once, shows in the history, and does not mov
   isBroken = false
   expect([await retry(), await retry()]).toEqual([true, false])
   const { requestedAt = new Date(0), retryFor = new Date(0) } = (await shown()).scheduleDetails ?? {}
-  expect([Math.round(sinceMidnight(requestedAt) / MINUTE), sinceMidnight(retryFor) / MINUTE]).toEqual([12, 10])
+  expect([Math.round(msSinceMidnight(requestedAt) / MINUTE), msSinceMidnight(retryFor) / MINUTE]).toEqual([12, 10])
   await world.advance(30 * SECOND)
   const { schedule, scheduleDetails } = await shown()
   expect(scheduleDetails).toMatchObject({ requestedAt: undefined, failuresInARow: 0 })
@@ -42,9 +42,9 @@ it('a retry repeats the failed time once, shows in the history, and does not mov
     ['ok', true],
     ['failed', undefined],
   ])
-  expect([sinceMidnight(schedule?.nextRun ?? new Date(0)), await retry()]).toEqual([20 * MINUTE, false])
+  expect([msSinceMidnight(schedule?.nextRun ?? new Date(0)), await retry()]).toEqual([20 * MINUTE, false])
   await world.advanceTo(21 * MINUTE)
-  expect([starts, await world.problems()]).toEqual([[10, 10, 20], []])
+  expect([starts, await world.readProblems()]).toEqual([[10, 10, 20], []])
 })
 
 it('retries take the latest failure until it succeeds, and then an older one, also after later successes', async () => {
@@ -87,7 +87,7 @@ it('a run whose process has died can be retried before another process has notic
 it('a retry of an interrupted run takes the place of its restart, ahead of the next time', async () => {
   const first = worker(MINUTE, { restartInterrupted: true })
   await world.advanceTo(10.5 * MINUTE)
-  await world.finish(first.leases.close())
+  await world.advanceUntilSettled(first.leases.close())
   await retry()
   await world.advanceTo(21 * MINUTE)
   worker(SECOND, { restartInterrupted: true })
@@ -98,13 +98,13 @@ it('a retry of an interrupted run takes the place of its restart, ahead of the n
 it('a retry is dropped if its time succeeds while the request is on its way', async () => {
   const first = worker(MINUTE, { restartInterrupted: true })
   await world.advanceTo(10.5 * MINUTE)
-  await world.finish(first.leases.close())
+  await world.advanceUntilSettled(first.leases.close())
   isBroken = false
   world.observer.network.next('acquire', { delayBeforeMs: 800 })
   const requested = operator().runNow('job', { retry: true })
   await world.advance(100)
   worker(1, { restartInterrupted: true })
-  expect(await world.finish(requested)).toBe(true)
+  expect(await world.advanceUntilSettled(requested)).toBe(true)
   await world.advance(2 * MINUTE)
   expect([starts, (await shown()).scheduleDetails?.requestedAt]).toEqual([[10, 10], undefined])
 })
@@ -112,7 +112,7 @@ it('a retry is dropped if its time succeeds while the request is on its way', as
 it('a retry runs once during a pause, and also if an earlier version has erased its label', async () => {
   worker()
   await world.advanceTo(12 * MINUTE)
-  await world.act('pause')
+  await world.operate('pause')
   await retry()
   const record = await world.store.inspect('job#ctrl')
   const { control, pausedAt, requestedAt } = Object(record?.meta)
@@ -130,13 +130,13 @@ it.each([
   worker()
   await world.advance(SECOND)
   const requested = operator().runNow(name, options as never)
-  await expect(world.finish(requested)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option })
+  await expect(world.advanceUntilSettled(requested)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option })
 })
 
 it('each of ten listed failures can be retried, also after retries that failed', async () => {
   worker()
   await world.advanceTo(102 * MINUTE)
-  await world.act('pause')
+  await world.operate('pause')
   for (let count = 1; count < 20 && (await retry()); count++) {
     isBroken = count <= 2
     await world.advance(MINUTE)
@@ -148,13 +148,13 @@ it('a successful retry leaves a newer failure a problem, until that time has suc
   worker(MINUTE)
   await world.advanceTo(20.5 * MINUTE)
   await retry()
-  await world.until(() => starts.length === 3)
+  await world.advanceUntil(() => starts.length === 3)
   isBroken = false
   await world.advance(2 * MINUTE)
-  expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* Error: broken$/)])
+  expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run failed: .* Error: broken$/)])
   await retry()
   await world.advance(2 * MINUTE)
-  expect([starts, await world.problems()]).toEqual([[10, 20, 10, 20], []])
+  expect([starts, await world.readProblems()]).toEqual([[10, 20, 10, 20], []])
 })
 
 it('a retry from a work-failed listener repeats the run of the event, although its end is stored slowly', async () => {
@@ -163,7 +163,7 @@ it('a retry from a work-failed listener repeats the run of the event, although i
   })
   const leases = node.leases as OperatorClient
   leases.schedule('job', 10 * MINUTE, ({ scheduledFor }) => {
-    starts.push(sinceMidnight(scheduledFor) / MINUTE)
+    starts.push(msSinceMidnight(scheduledFor) / MINUTE)
     node.network.next('acquire', { delayBeforeMs: 200 })
     throw new Error('broken')
   })
@@ -183,7 +183,7 @@ it.each([
   let calls = 0
   leases.schedule('job', 10 * MINUTE, async () => {
     calls++
-    await pause(node, 50)
+    await sleepOn(node, 50)
     if (from === 'the job') await leases.runNow('job')
     throw new Error('broken')
   })
@@ -196,15 +196,15 @@ it.each([
 it("a request in the worker's own client starts immediately if the failures are minutes old", async () => {
   const leases = worker().leases as OperatorClient
   await world.advanceTo(32 * MINUTE)
-  await world.finish(leases.runNow('job', { retry: true }))
-  expect(await world.until(() => starts.length === 4)).toBeLessThan(100)
+  await world.advanceUntilSettled(leases.runNow('job', { retry: true }))
+  expect(await world.advanceUntil(() => starts.length === 4)).toBeLessThan(100)
 })
 
 it("runNow can be passed to an array's map, and to a set's forEach", async () => {
   worker()
   await world.advance(SECOND)
   const runNow = operator().runNow.bind(operator())
-  expect(await world.finish(Promise.all(['job'].map(runNow)))).toEqual([true])
+  expect(await world.advanceUntilSettled(Promise.all(['job'].map(runNow)))).toEqual([true])
   await world.advance(MINUTE)
   new Set(['job']).forEach(runNow)
   await world.advance(MINUTE)

@@ -1,7 +1,7 @@
 // Schedules on machines with wrong clocks, and schedules that a deploy changes.
 import { beforeEach, expect, it } from 'vitest'
 import type { Schedule } from '../../../src/index.js'
-import { captureWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/capture-warnings.js'
 import { Cluster, MIDNIGHT } from '../cluster.js'
 
 const [MINUTE, HOUR, DAY] = [60_000, 3_600_000, 86_400_000]
@@ -34,9 +34,9 @@ it.each([30 * MINUTE, 2 * HOUR, -30 * MINUTE, -2 * HOUR])(
     await advanceTo(1.5)
     const wrong = worker(MINUTE, cluster.start({ aheadMs, onEvent: undefined }))
     await advanceTo(3.5)
-    await cluster.finish(correct.leases.close())
+    await cluster.advanceUntilSettled(correct.leases.close())
     await advanceTo(5.5)
-    await cluster.finish(wrong.leases.close())
+    await cluster.advanceUntilSettled(wrong.leases.close())
     worker(MINUTE)
     await advanceTo(7.5)
     expect(minutes).toEqual([1, 2, 3, 4, 5, 6, 7])
@@ -91,7 +91,7 @@ it.each([
 it('on a store without a time of day, a job that waits for a record from the future says so', async () => {
   const ahead = worker(MINUTE, cluster.start({ aheadMs: 30 * MINUTE }))
   await advanceTo(1.5)
-  await cluster.finish(ahead.leases.close())
+  await cluster.advanceUntilSettled(ahead.leases.close())
   worker(MINUTE)
   await advanceTo(1.6)
   expect(cluster.events('clock-skew')[0]).toMatchObject({ key: 'report', skewMs: expect.closeTo(-29.5 * MINUTE, -3) })
@@ -101,7 +101,7 @@ it('on a store without a time of day, a job that waits for a record from the fut
 async function deploy(before: Schedule, after: Schedule, untilMinute = 20) {
   const old = worker(before)
   await advanceTo(untilMinute)
-  await cluster.finish(old.leases.close())
+  await cluster.advanceUntilSettled(old.leases.close())
   await advanceTo(50)
   const next = worker(after)
   await advanceTo(60)
@@ -124,7 +124,7 @@ it('a job that is changed from daily to more often makes up for none of the new 
 
 it('the first time of a changed job is made up for if it passes during downtime', async () => {
   const next = await deploy(dailyAt(10), dailyAt(70))
-  await cluster.finish(next.leases.close())
+  await cluster.advanceUntilSettled(next.leases.close())
   await advanceTo(80)
   worker(dailyAt(70))
   await advanceTo(81)

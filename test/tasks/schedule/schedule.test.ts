@@ -84,7 +84,7 @@ it.each(['crash', 'pause'] as const)(
     const second = worker({}, cluster.start({ aheadMs: -100 }))
     await advanceTo(0.5)
     const sent = first.network.callsOf('acquire').length
-    await cluster.until(() => first.network.callsOf('acquire').length === sent + 2)
+    await cluster.advanceUntil(() => first.network.callsOf('acquire').length === sent + 2)
     first.process[fault]()
     await advanceTo(1.7)
     first.process.resume()
@@ -111,7 +111,7 @@ it('a run that close interrupts is restarted elsewhere with a higher token, what
   const first = worker(options)
   await advanceTo(1.2)
   worker(options)
-  await cluster.finish(first.leases.close())
+  await cluster.advanceUntilSettled(first.leases.close())
   await advanceTo(1.9)
   expect(minutes()).toEqual([1, 1])
   expect(runs[1]?.token).toBeGreaterThan(runs[0]?.token as number)

@@ -8,7 +8,8 @@ beforeEach(() => {
   cluster = new Cluster()
 })
 
-const outcome = async () => (await cluster.finish(cluster.start().leases.inspect('billing'))).schedule?.lastRun?.outcome
+const outcome = async () =>
+  (await cluster.advanceUntilSettled(cluster.start().leases.inspect('billing'))).schedule?.lastRun?.outcome
 
 /** Starts a job that bills each customer for a second under a lock, and waits until it is in its first second. */
 async function billing(customers: number, options: ScheduleOptions = { finishOnShutdown: true }) {
@@ -28,7 +29,7 @@ async function billing(customers: number, options: ScheduleOptions = { finishOnS
 
 it('a run with finishOnShutdown keeps its inner lease during close, and gets further ones', async () => {
   const { leases, process, billed } = await billing(3)
-  await cluster.finish(leases.close())
+  await cluster.advanceUntilSettled(leases.close())
   expect([billed, await outcome(), process.keepsAlive]).toEqual([[0, 1, 2], 'ok', false])
   await expect(leases.acquire('late')).rejects.toBeInstanceOf(ClosedError)
 })
@@ -40,7 +41,7 @@ it.each([
   'with finishOnShutdown %s, a run whose inner locks close cuts off is interrupted, not failed',
   async (finishOnShutdown, count) => {
     const { leases, billed } = await billing(20, { finishOnShutdown })
-    await cluster.finish(leases.close())
+    await cluster.advanceUntilSettled(leases.close())
     expect([billed.length, await outcome(), cluster.events('work-failed')]).toEqual([count, 'interrupted', []])
   },
 )
@@ -58,7 +59,7 @@ it('while a run finishes, leaders and partitions stop and no task starts, and ot
   await cluster.advance(1_000)
   const closed = leases.close()
   expect(() => leases.schedule('other', 1_000, () => {})).toThrow(ClosedError)
-  await cluster.finish(closed)
+  await cluster.advanceUntilSettled(closed)
   expect(ends).toEqual([
     ['closing', 1],
     ['owner', 1],
@@ -75,7 +76,7 @@ it('a lease that is older than the finishing run is aborted immediately, and kee
       .then(() => lease.held),
   )
   await cluster.advance(60_500)
-  await cluster.finish(leases.close())
+  await cluster.advanceUntilSettled(leases.close())
   expect([await held, cluster.events('lost')]).toEqual([true, []])
 })
 
@@ -87,10 +88,10 @@ it('close stores an outcome that an outage has held up', async () => {
   })
   await cluster.advance(3_700_000)
   const calls = network.calls.length
-  await cluster.until(() => network.calls.length > calls)
+  await cluster.advanceUntil(() => network.calls.length > calls)
   await cluster.advance(100)
   isDown = false
-  await cluster.finish(leases.close())
+  await cluster.advanceUntilSettled(leases.close())
   expect(await outcome()).toBe('ok')
 })
 
@@ -99,5 +100,5 @@ it('without a run that may finish, close rejects new callers immediately', async
   await cluster.advance(5_000)
   const closed = leases.close()
   await expect(leases.acquire('late')).rejects.toBeInstanceOf(ClosedError)
-  await cluster.finish(closed)
+  await cluster.advanceUntilSettled(closed)
 })

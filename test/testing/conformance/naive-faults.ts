@@ -1,60 +1,62 @@
 // The deliberate faults, each a small change to the protocol, and two typical home-made locks that have many of them.
 import * as right from '../../../src/protocol/protocol.js'
-import { naiveLimits } from './naive-limit.js'
-import { naiveQueues } from './naive-queue.js'
-import { naiveRecords } from './naive-records.js'
-import { naiveRequests } from './naive-requests.js'
+import { limitFaults } from './naive-limit.js'
+import { queueFaults } from './naive-queue.js'
+import { recordFaults } from './naive-records.js'
+import { requestFaults } from './naive-requests.js'
 import {
   afterAcquire,
-  again,
-  alone,
-  empty,
   forgetEnded,
   isHeld,
   isRepeat,
-  like,
-  lost,
+  likePrefixToRegExp,
+  lostTransition,
   onLocalHandover,
-  released,
+  onRepeatedAcquire,
+  regrantUntil,
+  releasedTransition,
   releasesAnyClaim,
   renewsAnyClaim,
   renewsUntil,
-  repeatGives,
-  startsAtOneAgain,
+  resetsTokenWhenFree,
   withdrawsLikeRelease,
   withdrawsNothing,
+  withoutHolder,
+  withoutOptions,
 } from './naive-steps.js'
-import { type Behaviour, correctBehaviour } from './naive-store.js'
+import { correctBehaviour, type StoreBehaviour } from './naive-store.js'
 
 /** Each with its own fault, by name. */
-export const naive: Record<string, Partial<Behaviour>> = {
+export const naiveFaults: Record<string, Partial<StoreBehaviour>> = {
   // The usual locks, with all that they lack.
   'the usual Redis lock': {
     readsThenWrites: true,
     read: (state, nowMs) => (isHeld(state, nowMs) ? state : { ...right.emptyKeyState(), changes: state.changes }),
     acquire(state, request, nowMs, rules) {
-      if (!isHeld(state, nowMs)) return right.acquire(forgetEnded(state), alone(request), nowMs, rules)
+      if (!isHeld(state, nowMs)) return right.acquire(forgetEnded(state), withoutOptions(request), nowMs, rules)
       return {
         state,
-        answer: right.acquire(state, { ...alone(request), claim: 'another' }, nowMs, rules).answer as never,
+        answer: right.acquire(state, { ...withoutOptions(request), claim: 'another' }, nowMs, rules).answer as never,
       }
     },
     renew: renewsAnyClaim,
     release: releasesAnyClaim,
-    withdraw: (state) => ({ state: empty(state), answer: undefined }),
-    revoke: (state, _, nowMs) => ({ state: empty(state), answer: isHeld(state, nowMs) }),
+    withdraw: (state) => ({ state: withoutHolder(state), answer: undefined }),
+    revoke: (state, _, nowMs) => ({ state: withoutHolder(state), answer: isHeld(state, nowMs) }),
     wakesAtStart: false,
   },
   'the usual SQL lock': {
     readsThenWrites: true,
-    nameOf: (key) => key.toLowerCase().trimEnd().slice(0, 255),
-    acquire: (state, request, nowMs, rules) => right.acquire(forgetEnded(state), alone(request), nowMs, rules),
-    renew: (state, lease, nowMs) => (state.claim === lease.claim ? renewsAnyClaim(state, lease, nowMs) : lost(state)),
-    release: (state, claim) => (state.claim === claim ? released({ ...empty(state), token: 0 }) : lost(state)),
+    storedName: (key) => key.toLowerCase().trimEnd().slice(0, 255),
+    acquire: (state, request, nowMs, rules) => right.acquire(forgetEnded(state), withoutOptions(request), nowMs, rules),
+    renew: (state, lease, nowMs) =>
+      state.claim === lease.claim ? renewsAnyClaim(state, lease, nowMs) : lostTransition(state),
+    release: (state, claim) =>
+      state.claim === claim ? releasedTransition({ ...withoutHolder(state), token: 0 }) : lostTransition(state),
     withdraw: withdrawsNothing,
-    revoke: (state) => ({ state: empty(state), answer: state.claim !== '' }),
+    revoke: (state) => ({ state: withoutHolder(state), answer: state.claim !== '' }),
     record: (key, state, nowMs) => right.record(key, { ...state, expiresMs: nowMs + state.ttlMs }, nowMs),
-    isUnder: (prefix, key) => like(prefix).test(key),
+    matchesPrefix: (prefix, key) => likePrefixToRegExp(prefix).test(key),
   },
 
   // Exclusion
@@ -79,7 +81,7 @@ export const naive: Record<string, Partial<Behaviour>> = {
   },
 
   // Tokens
-  'counts from one again when the key is free': { read: startsAtOneAgain },
+  'counts from one again when the key is free': { read: resetsTokenWhenFree },
   'forgets the token of a key that it prunes': { tokenAfterPruning: () => 0 },
   'compares tokens as text': {
     nextToken: (previous, floor) =>
@@ -99,7 +101,7 @@ export const naive: Record<string, Partial<Behaviour>> = {
     acquire: (state, { tokenFloor: _, ...request }, nowMs, rules) => right.acquire(state, request, nowMs, rules),
   },
   'ignores tokenFloor of a repeat': {
-    acquire: repeatGives((state, request, nowMs) => again(state, request, nowMs + request.ttlMs)),
+    acquire: onRepeatedAcquire((state, request, nowMs) => regrantUntil(state, request, nowMs + request.ttlMs)),
   },
   'takes tokenFloor for the token': {
     nextToken: (previous, floor) => (floor > 0 ? floor : previous + 1),
@@ -124,7 +126,7 @@ export const naive: Record<string, Partial<Behaviour>> = {
 
   // Repeats
   'refuses a claim that holds already': {
-    acquire: repeatGives((state, request, nowMs) => ({
+    acquire: onRepeatedAcquire((state, request, nowMs) => ({
       state,
       answer: {
         is: 'held',
@@ -138,17 +140,17 @@ export const naive: Record<string, Partial<Behaviour>> = {
   'gives a new token to a repeat': {
     acquire: (state, request, nowMs, rules) =>
       isRepeat(state, request.claim, nowMs)
-        ? right.acquire(empty(state), request, nowMs, rules)
+        ? right.acquire(withoutHolder(state), request, nowMs, rules)
         : right.acquire(state, request, nowMs, rules),
   },
   'does not extend at a repeat': {
-    acquire: repeatGives((state, request) => again(state, request, state.expiresMs)),
+    acquire: onRepeatedAcquire((state, request) => regrantUntil(state, request, state.expiresMs)),
   },
   'adds up the ttls of repeats': {
-    acquire: repeatGives((state, request) => again(state, request, state.expiresMs + request.ttlMs)),
+    acquire: onRepeatedAcquire((state, request) => regrantUntil(state, request, state.expiresMs + request.ttlMs)),
   },
   'shortens at a repeat': {
-    acquire: repeatGives((state, request, nowMs) => again(state, request, nowMs + request.ttlMs)),
+    acquire: onRepeatedAcquire((state, request, nowMs) => regrantUntil(state, request, nowMs + request.ttlMs)),
   },
 
   // Expiry
@@ -160,19 +162,20 @@ export const naive: Record<string, Partial<Behaviour>> = {
   },
   'lets an expired claim release': {
     release: (state, claim, nowMs) =>
-      state.claim === claim ? released(empty(state)) : right.release(state, claim, nowMs),
+      state.claim === claim ? releasedTransition(withoutHolder(state)) : right.release(state, claim, nowMs),
   },
   'takes up the old grant after its expiry': {
     acquire: (state, request, nowMs, rules) =>
       state.claim === request.claim && state.queue.length === 0
-        ? again(state, request, nowMs + request.ttlMs)
+        ? regrantUntil(state, request, nowMs + request.ttlMs)
         : right.acquire(state, request, nowMs, rules),
   },
   'has a fixed limit': { renew: renewsUntil((state) => state.grantedMs + state.ttlMs) },
   'adds up the ttls of renewals': { renew: renewsUntil((state, ttlMs) => state.expiresMs + ttlMs) },
   'shortens at a renewal': { renew: renewsUntil((_, ttlMs, nowMs) => nowMs + ttlMs) },
   'takes a second release for a mistake': {
-    release: (state, claim, nowMs) => (isHeld(state, nowMs) ? right.release(state, claim, nowMs) : lost(state)),
+    release: (state, claim, nowMs) =>
+      isHeld(state, nowMs) ? right.release(state, claim, nowMs) : lostTransition(state),
   },
   'fails all renewals when one fails': {
     async renewMany(leases, renewOne) {
@@ -195,7 +198,7 @@ export const naive: Record<string, Partial<Behaviour>> = {
   'ends a lease at its last renewal': {
     renew(state, lease, nowMs) {
       const step = right.renew(state, lease, nowMs)
-      return lease.last === true && step.answer.is === 'renewed' ? { ...step, state: empty(step.state) } : step
+      return lease.last === true && step.answer.is === 'renewed' ? { ...step, state: withoutHolder(step.state) } : step
     },
   },
   'renews an expired claim for the last time': {
@@ -256,7 +259,7 @@ export const naive: Record<string, Partial<Behaviour>> = {
   'withdraws nothing': { withdraw: withdrawsNothing },
   'withdraws only what holds': { withdraw: withdrawsLikeRelease },
   'ends the holder at any withdrawal': {
-    withdraw: (state, claim, nowMs, rules) => right.withdraw(empty(state), claim, nowMs, rules),
+    withdraw: (state, claim, nowMs, rules) => right.withdraw(withoutHolder(state), claim, nowMs, rules),
   },
   'remembers one withdrawn claim': {
     withdraw(state, claim, nowMs, rules) {
@@ -296,7 +299,7 @@ export const naive: Record<string, Partial<Behaviour>> = {
     acquire: (state, request, nowMs, rules) =>
       request.replaces === undefined
         ? right.acquire(state, request, nowMs, rules)
-        : right.acquire(empty(state), { ...request, claim: request.claim }, nowMs, rules),
+        : right.acquire(withoutHolder(state), { ...request, claim: request.claim }, nowMs, rules),
   },
   'hands over only from the holder': {
     acquire: (state, request, nowMs, rules) =>
@@ -326,12 +329,12 @@ export const naive: Record<string, Partial<Behaviour>> = {
   // Revocation
   'frees at once when it revokes': { revoke: (state, _, nowMs, rules) => right.revoke(state, true, nowMs, rules) },
   'lets a revoked holder ask again': {
-    acquire: repeatGives((state, request, nowMs) =>
-      again({ ...state, revoked: false }, request, Math.max(state.expiresMs, nowMs + request.ttlMs)),
+    acquire: onRepeatedAcquire((state, request, nowMs) =>
+      regrantUntil({ ...state, revoked: false }, request, Math.max(state.expiresMs, nowMs + request.ttlMs)),
     ),
   },
   'refuses the release of a revoked holder': {
-    release: (state, claim, nowMs) => (state.revoked ? lost(state) : right.release(state, claim, nowMs)),
+    release: (state, claim, nowMs) => (state.revoked ? lostTransition(state) : right.release(state, claim, nowMs)),
   },
   'leaves the mark of a revocation on the key': {
     acquire: afterAcquire((after, before) => ({ ...after, revoked: before.revoked })),
@@ -347,11 +350,11 @@ export const naive: Record<string, Partial<Behaviour>> = {
     revoke: (state, _, nowMs, rules) => right.revoke(state, false, nowMs, rules),
   },
 
-  ...naiveLimits,
-  ...naiveQueues,
-  ...naiveRecords,
-  ...naiveRequests,
+  ...limitFaults,
+  ...queueFaults,
+  ...recordFaults,
+  ...requestFaults,
 }
 
 /** A store with this fault, and otherwise right. */
-export const naiveBehaviour = (name: string): Behaviour => ({ ...correctBehaviour, ...naive[name] })
+export const behaviourWithFault = (name: string): StoreBehaviour => ({ ...correctBehaviour, ...naiveFaults[name] })

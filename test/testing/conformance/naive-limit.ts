@@ -1,7 +1,7 @@
 // Deliberate faults in stores that support `limit`.
 import * as right from '../../../src/protocol/protocol.js'
 import { afterAcquire, type State } from './naive-steps.js'
-import type { Behaviour } from './naive-store.js'
+import type { StoreBehaviour } from './naive-store.js'
 
 const withAll = (state: State, change: Partial<right.SharedHolder>): State => ({
   ...state,
@@ -9,7 +9,7 @@ const withAll = (state: State, change: Partial<right.SharedHolder>): State => ({
 })
 const unshared = (state: State): State => ({ ...state, shared: [] })
 
-export const naiveLimits: Record<string, Partial<Behaviour>> = {
+export const limitFaults: Record<string, Partial<StoreBehaviour>> = {
   'admits one holder too many': {
     acquire: (state, { limit = 1, ...request }, nowMs, rules) =>
       right.acquire(state, { ...request, limit: limit > 1 ? limit + 1 : 1 }, nowMs, rules),

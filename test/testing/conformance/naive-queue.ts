@@ -1,10 +1,10 @@
 // Faults of queues and watches.
 import * as right from '../../../src/protocol/protocol.js'
 import { afterAcquire, isHeld } from './naive-steps.js'
-import type { Behaviour } from './naive-store.js'
+import type { StoreBehaviour } from './naive-store.js'
 
 /** Each with its own fault, by name. */
-export const naiveQueues: Record<string, Partial<Behaviour>> = {
+export const queueFaults: Record<string, Partial<StoreBehaviour>> = {
   // The queue
   'has no queue': {
     acquire: (state, { queue: _, ...request }, nowMs, rules) => right.acquire(state, request, nowMs, rules),

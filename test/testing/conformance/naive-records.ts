@@ -1,27 +1,27 @@
 // Faults with names, records and failures.
 import * as right from '../../../src/protocol/protocol.js'
-import { afterAcquire, isHeld, like } from './naive-steps.js'
-import type { Behaviour } from './naive-store.js'
+import { afterAcquire, isHeld, likePrefixToRegExp } from './naive-steps.js'
+import type { StoreBehaviour } from './naive-store.js'
 
 /** Each with its own fault, by name. */
-export const naiveRecords: Record<string, Partial<Behaviour>> = {
+export const recordFaults: Record<string, Partial<StoreBehaviour>> = {
   // Names
-  'folds case': { nameOf: (key) => key.toLowerCase() },
-  'normalises names': { nameOf: (key) => key.normalize('NFKC') },
-  'trims names': { nameOf: (key) => key.trim() },
+  'folds case': { storedName: (key) => key.toLowerCase() },
+  'normalises names': { storedName: (key) => key.normalize('NFKC') },
+  'trims names': { storedName: (key) => key.trim() },
   'compares names by a collation': {
-    nameOf: (key) =>
+    storedName: (key) =>
       key
         .normalize('NFD')
         .replace(/[\u0300-\u036f\u200b]/g, '')
         .replaceAll('ß', 'ss'),
   },
-  'cuts names': { nameOf: (key) => key.slice(0, 64) },
-  'takes a name for the beginning of others': { nameOf: (key) => key.replace(/[0-9:]+$/, '') },
-  'keeps names by what is in their braces': { nameOf: (key) => key.replace(/.*\{([^}]+)\}.*/, '$1') },
-  'drops braces': { nameOf: (key) => key.replace(/[{}]/g, '') },
-  'cleans names up': { nameOf: (key) => key.replace(/[^\w/-]/gu, '_') },
-  'keeps its bookkeeping under names like keys': { namesBeside: (key) => [`${key}:queue`, `${key}:ended`] },
+  'cuts names': { storedName: (key) => key.slice(0, 64) },
+  'takes a name for the beginning of others': { storedName: (key) => key.replace(/[0-9:]+$/, '') },
+  'keeps names by what is in their braces': { storedName: (key) => key.replace(/.*\{([^}]+)\}.*/, '$1') },
+  'drops braces': { storedName: (key) => key.replace(/[{}]/g, '') },
+  'cleans names up': { storedName: (key) => key.replace(/[^\w/-]/gu, '_') },
+  'keeps its bookkeeping under names like keys': { internalNames: (key) => [`${key}:queue`, `${key}:ended`] },
 
   // Records
   'shows rows as they were written': {
@@ -63,8 +63,8 @@ export const naiveRecords: Record<string, Partial<Behaviour>> = {
       },
     }),
   },
-  'lists in the order of UTF-16': { order: (a, b) => (a < b ? -1 : a > b ? 1 : 0) },
-  'lists by a pattern': { isUnder: (prefix, key) => like(prefix).test(key) },
+  'lists in the order of UTF-16': { compareKeys: (a, b) => (a < b ? -1 : a > b ? 1 : 0) },
+  'lists by a pattern': { matchesPrefix: (prefix, key) => likePrefixToRegExp(prefix).test(key) },
 
   // Failures
   'throws what comes when it is closed': { closedError: () => new TypeError('Cannot read properties of null') },

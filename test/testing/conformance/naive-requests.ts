@@ -1,13 +1,13 @@
 // Faults of stores that apply the right rules, but alter a request first or split it into a read and a write.
 import type { LeaseStore, RenewRequest } from '../../../src/protocol/contract.js'
 import * as right from '../../../src/protocol/protocol.js'
-import type { Behaviour } from './naive-store.js'
+import type { StoreBehaviour } from './naive-store.js'
 
 const wholeSeconds = (ms: number) => Math.max(1, ms - (ms % 1_000))
 const in32Bits = (ms: number) => Math.min(ms, 2 ** 31 - 1)
 
 /** Stores another TTL at a grant than it reports. */
-const grantsFor = (stored: (ttlMs: number) => number): Partial<Behaviour> => ({
+const grantsFor = (stored: (ttlMs: number) => number): Partial<StoreBehaviour> => ({
   acquire: (state, request, nowMs, rules) => ({
     ...right.acquire(state, request, nowMs, rules),
     state: right.acquire(state, { ...request, ttlMs: stored(request.ttlMs) }, nowMs, rules).state,
@@ -15,7 +15,7 @@ const grantsFor = (stored: (ttlMs: number) => number): Partial<Behaviour> => ({
 })
 
 /** Stores another TTL at a renewal than it reports. */
-const renewsFor = (stored: (ttlMs: number, place: number) => number): Partial<Behaviour> => ({
+const renewsFor = (stored: (ttlMs: number, place: number) => number): Partial<StoreBehaviour> => ({
   renewMany: (leases, renewOne) =>
     Promise.all(
       leases.map(async (lease, place) => {
@@ -32,7 +32,7 @@ async function claimAtWrite(store: LeaseStore, { key, claim }: Pick<RenewRequest
 }
 
 /** Each with its own fault, by name. */
-export const naiveRequests: Record<string, Partial<Behaviour>> = {
+export const requestFaults: Record<string, Partial<StoreBehaviour>> = {
   'rounds the TTL of a grant down to seconds': grantsFor(wholeSeconds),
   'keeps the TTL of a grant in 32 bits': grantsFor(in32Bits),
   'rounds the TTL of a renewal down to seconds': renewsFor(wholeSeconds),

@@ -9,7 +9,7 @@ import { Watcher } from '../../../src/stores/shared/watches/watcher.js'
 import { type ConformanceTarget, VirtualClock } from '../../../src/testing/index.js'
 
 /** The replaceable parts of the store. */
-export interface Behaviour {
+export interface StoreBehaviour {
   acquire: typeof right.acquire
   renew: typeof right.renew
   release: typeof right.release
@@ -25,9 +25,9 @@ export interface Behaviour {
   /** Changes the state of a key when it is listed. */
   list(state: right.KeyState, nowMs: number): right.KeyState
   /** The name under which a key is kept. */
-  nameOf(key: string): string
+  storedName(key: string): string
   /** Internal names that the store occupies when it grants a key. */
-  namesBeside(key: string): string[]
+  internalNames(key: string): string[]
   /** Whether other calls can run between the read and the write of an operation. */
   readsThenWrites: boolean
   /** Whether two handles share their data. */
@@ -36,8 +36,8 @@ export interface Behaviour {
     leases: readonly RenewRequest[],
     renewOne: (lease: RenewRequest) => Promise<RenewOutcome>,
   ): Promise<RenewOutcome[]>
-  isUnder(prefix: string, key: string): boolean
-  order(a: string, b: string): number
+  matchesPrefix(prefix: string, key: string): boolean
+  compareKeys(a: string, b: string): number
   /** Changes each answer before the caller gets it. */
   answer(value: object): object
   /** Which keys are pruned, and which token is remembered for them. */
@@ -57,19 +57,19 @@ export interface Behaviour {
   wrap(store: LeaseStore): Partial<LeaseStore>
 }
 
-export const correctBehaviour: Behaviour = {
+export const correctBehaviour: StoreBehaviour = {
   ...right,
   nextToken: right.counterToken,
   reservesTokens: true,
   read: (state) => state,
   list: (state) => state,
-  nameOf: (key) => key,
-  namesBeside: () => [],
+  storedName: (key) => key,
+  internalNames: () => [],
   readsThenWrites: false,
   shared: true,
   renewMany: (leases, renewOne) => Promise.all(leases.map(renewOne)),
-  isUnder: (prefix, key) => key.startsWith(prefix),
-  order: (a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)),
+  matchesPrefix: (prefix, key) => key.startsWith(prefix),
+  compareKeys: (a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)),
   answer: (value) => value,
   tokenAfterPruning: (token) => token,
   wakesAtStart: true,
@@ -90,7 +90,7 @@ interface Data {
 const emptyData = (): Data => ({ states: new Map(), watchers: new Map(), prunedToken: 0 })
 
 /** A target for the suite: a store with these behaviour, in virtual time. */
-export function naiveTarget(behaviour: Behaviour): ConformanceTarget {
+export function createNaiveTarget(behaviour: StoreBehaviour): ConformanceTarget {
   const clock = new VirtualClock()
   const data = emptyData()
   return {
@@ -107,7 +107,7 @@ export function naiveTarget(behaviour: Behaviour): ConformanceTarget {
   }
 }
 
-function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore {
+function naiveStore(behaviour: StoreBehaviour, clock: Clock, data: Data): LeaseStore {
   const rules: right.StoreRules = {
     nextToken: behaviour.nextToken,
     endedRetentionMs: right.ENDED_RETENTION_MS,
@@ -126,7 +126,7 @@ function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore 
   ): Promise<Answer> {
     const error = closed ? behaviour.closedError() : undefined
     if (error !== undefined) throw error
-    const name = behaviour.nameOf(key)
+    const name = behaviour.storedName(key)
     const { state, answer, wake } = run(read(name), clock.monoMs())
     if (behaviour.readsThenWrites) await Promise.resolve()
     data.states.set(name, state)
@@ -146,7 +146,7 @@ function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore 
       const answer = await step('acquire', request.key, (state, nowMs) =>
         behaviour.acquire(state, request, nowMs, rules),
       )
-      if (answer.is === 'granted') for (const name of behaviour.namesBeside(request.key)) data.states.set(name, taken)
+      if (answer.is === 'granted') for (const name of behaviour.internalNames(request.key)) data.states.set(name, taken)
       if (aborted && behaviour.aborted !== 'acquires') throw new StoreError('aborted', { outcome: 'none' })
       return answer
     },
@@ -160,7 +160,9 @@ function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore 
     async *list({ prefix = '', free = false } = {}) {
       const error = closed ? behaviour.closedError() : undefined
       if (error !== undefined) throw error
-      const keys = [...data.states.keys()].filter((key) => behaviour.isUnder(prefix, key)).sort(behaviour.order)
+      const keys = [...data.states.keys()]
+        .filter((key) => behaviour.matchesPrefix(prefix, key))
+        .sort(behaviour.compareKeys)
       for (const key of keys) {
         data.states.set(key, behaviour.list(read(key), clock.monoMs()))
         const record = behaviour.record(key, read(key), clock.monoMs())
@@ -174,7 +176,7 @@ function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore 
         return { ...next, answer: next.answer ? behaviour.record(key, state, nowMs) : null }
       }),
     watch(key, { claim, signal }) {
-      const name = behaviour.nameOf(key)
+      const name = behaviour.storedName(key)
       const until = behaviour.watchEnds === 'never' ? new AbortController().signal : signal
       const watcher: Watcher = new Watcher(claim, until, () => data.watchers.delete(watcher))
       data.watchers.set(watcher, name)

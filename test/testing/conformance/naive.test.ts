@@ -2,18 +2,18 @@
 import { describe, expect, it } from 'vitest'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { checkConformance, conformance, faultyStore, VirtualClock } from '../../../src/testing/index.js'
-import { naive, naiveBehaviour } from './naive-faults.js'
-import { correctBehaviour, naiveTarget } from './naive-store.js'
+import { behaviourWithFault, naiveFaults } from './naive-faults.js'
+import { correctBehaviour, createNaiveTarget } from './naive-store.js'
 
 /** Which cases a store with this behaviour fails. */
-async function failuresOf(behaviour: Parameters<typeof naiveTarget>[0]): Promise<Set<string>> {
-  const results = await checkConformance(() => naiveTarget(behaviour))
+async function failuresOf(behaviour: Parameters<typeof createNaiveTarget>[0]): Promise<Set<string>> {
+  const results = await checkConformance(() => createNaiveTarget(behaviour))
   return new Set(results.flatMap((result) => (result.outcome === 'failed' ? [result.case.id] : [])))
 }
 
 describe('conformance', async () => {
   const failures = new Map<string, Set<string>>()
-  for (const name of Object.keys(naive)) failures.set(name, await failuresOf(naiveBehaviour(name)))
+  for (const name of Object.keys(naiveFaults)) failures.set(name, await failuresOf(behaviourWithFault(name)))
   const failing = (id: string) => [...failures].flatMap(([name, failed]) => (failed.has(id) ? [name] : []))
 
   it('every case has a unique id that starts with its guarantee', () => {
@@ -22,7 +22,7 @@ describe('conformance', async () => {
   })
 
   it('a correct store passes every case, and none is skipped', async () => {
-    const results = await checkConformance(() => naiveTarget(correctBehaviour))
+    const results = await checkConformance(() => createNaiveTarget(correctBehaviour))
     for (const result of results)
       expect([result.case.id, result.outcome, 'error' in result && result.error]).toEqual([
         result.case.id,

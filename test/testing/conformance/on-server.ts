@@ -11,8 +11,8 @@ import {
   VirtualClock,
 } from '../../../src/testing/index.js'
 import { withLongTimeouts } from './long-timeouts.js'
-import { ownConformance } from './renewed-ttl.js'
-import { staggered } from './staggered.js'
+import { extendedConformance } from './renewed-ttl.js'
+import { withStaggeredStarts } from './staggered.js'
 
 const UNHURRIED_TTL_MS = 30_000
 /** Cases that wait for nothing only queue behind each other's requests. With dozens at a time, a call can time out. */
@@ -20,7 +20,7 @@ const UNHURRIED_AT_ONCE = 6
 
 /** The time that each case waits on the memory store. A case that cannot run there, or that watches, counts as waiting. */
 const waitedMs = new Map<string, number>()
-for (const one of ownConformance) {
+for (const one of extendedConformance) {
   const clock = new VirtualClock()
   const startMs = clock.monoMs()
   const store = memoryStore({ clock })
@@ -43,7 +43,7 @@ const withDoubleTtl =
   }
 
 /** The cases that test a store's client: those that watch, and those that wait for nothing. */
-export const casesWithoutExpiry: readonly ConformanceCase[] = ownConformance.filter(
+export const casesWithoutExpiry: readonly ConformanceCase[] = extendedConformance.filter(
   (one) => waitOf(one) === 0 || one.needs?.includes('watch'),
 )
 
@@ -56,14 +56,14 @@ interface Options {
   readonly doubleTtl?: readonly string[]
 }
 
-export function conformanceOnServer(options: Options): void {
-  const { name, cases = ownConformance, complete = false, doubleTtl = [] } = options
+export function defineServerConformanceTests(options: Options): void {
+  const { name, cases = extendedConformance, complete = false, doubleTtl = [] } = options
   const create = withLongTimeouts(options.create)
   const common = { describe: describe.sequential, it: it.concurrent, complete }
   const waiting = cases.filter(waitOf).sort((a, b) => waitOf(b) - waitOf(a))
   const together = { ...common, name, describe: (_: string, declare: () => void) => declare() }
   describe.sequential(`${name}, cases that wait`, () => {
-    const createInTurn = staggered(create)
+    const createInTurn = withStaggeredStarts(create)
     for (const one of waiting) {
       const isDoubled = isBrief(one) || doubleTtl.includes(one.id)
       runConformance({ ...together, cases: [one], create: isDoubled ? withDoubleTtl(createInTurn) : createInTurn })

@@ -26,4 +26,4 @@ const renewedTtl: ConformanceCase = {
   },
 }
 
-export const ownConformance: readonly ConformanceCase[] = [...conformance, renewedTtl]
+export const extendedConformance: readonly ConformanceCase[] = [...conformance, renewedTtl]

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { describe, expect, it } from 'vitest'
 import { type ConformanceRunner, checkConformance, conformance, runConformance } from '../../../src/testing/index.js'
-import { correctBehaviour, naiveTarget } from './naive-store.js'
+import { correctBehaviour, createNaiveTarget } from './naive-store.js'
 
 const program = fileURLToPath(new URL('./with-node-test.mjs', import.meta.url))
 
@@ -24,7 +24,7 @@ function declaredTests(cases: typeof conformance) {
     name: 'without open and prune',
     cases,
     create() {
-      const { store, passMs } = naiveTarget(correctBehaviour)
+      const { store, passMs } = createNaiveTarget(correctBehaviour)
       return { store, passMs }
     },
   })
@@ -66,7 +66,7 @@ describe('runConformance', () => {
 
 describe('checkConformance', () => {
   it('checkConformance returns the result of each case, and never rejects', async () => {
-    const { open: _, prune: __, ...poor } = naiveTarget(correctBehaviour)
+    const { open: _, prune: __, ...poor } = createNaiveTarget(correctBehaviour)
     const results = await checkConformance(
       () => poor,
       conformance.filter((one) => one.needs?.includes('prune')),

@@ -1,9 +1,9 @@
-// The order in which `staggered` lets conformance cases run.
+// The order in which `withStaggeredStarts` lets conformance cases run.
 import { expect, it } from 'vitest'
 import { sleep } from '../../../src/core/sleep.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { type ConformanceCase, checkConformance, conformance, VirtualClock } from '../../../src/testing/index.js'
-import { staggered } from './staggered.js'
+import { withStaggeredStarts } from './staggered.js'
 
 function stage() {
   const clock = new VirtualClock()
@@ -11,7 +11,7 @@ function stage() {
   const takeMs = (ms: number) => sleep(clock, ms)
   const closedAtMs: number[] = []
   const close = () => closedAtMs.push(clock.monoMs() - startMs)
-  const create = staggered(() => ({ store: memoryStore({ clock }), passMs: takeMs, close }))
+  const create = withStaggeredStarts(() => ({ store: memoryStore({ clock }), passMs: takeMs, close }))
 
   /** Starts the case three times at once, and returns when each run has ended. */
   async function endsOfThree(run: ConformanceCase['run']) {

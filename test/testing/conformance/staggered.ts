@@ -3,7 +3,7 @@
 import type { ConformanceFactory } from '../../../src/testing/index.js'
 
 /** A case starts when the previous one has begun its first wait, or has ended. So a slow machine starts them slowly. */
-export function staggered(create: ConformanceFactory): ConformanceFactory {
+export function withStaggeredStarts(create: ConformanceFactory): ConformanceFactory {
   let latest: Promise<void> = Promise.resolve()
   return async () => {
     const target = await create()

@@ -4,7 +4,7 @@ import { cpSync, mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { Mutation } from './mutations.js'
-import { MODULES, type Patches, patchedFiles } from './patches.js'
+import { applyPatches, BUILT_MODULES_FOLDER, type Patches } from './patches.js'
 
 const root = join(dirname(fileURLToPath(import.meta.url)), '../../..')
 const mutants = join(root, '.cache/mutants')
@@ -23,8 +23,8 @@ export function makeMutant(mutation: Patches): string {
   const folder = join(mutants, mutation.name)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
-  cpSync(MODULES, folder, { recursive: true })
-  for (const [file, text] of patchedFiles(mutation)) writeFileSync(join(folder, file), text)
+  cpSync(BUILT_MODULES_FOLDER, folder, { recursive: true })
+  for (const [file, text] of applyPatches(mutation)) writeFileSync(join(folder, file), text)
   return folder
 }
 

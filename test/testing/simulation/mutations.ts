@@ -2,15 +2,15 @@
 // number of seeds. A guard that the simulation cannot see has an ordinary test instead. A mutation of a file in
 // `testing/` changes a simulated server, so it tests only the checkers, and no guard of the library.
 import type { ScenarioName } from 'holdfast/testing'
-import { deadlines } from './mutations/deadlines.js'
-import { localHandover } from './mutations/local-handover.js'
-import { observed } from './mutations/observed.js'
-import { orphans } from './mutations/orphans.js'
-import { quorum } from './mutations/quorum.js'
-import { store } from './mutations/store.js'
-import { storeLimit } from './mutations/store-limit.js'
-import { waiting } from './mutations/waiting.js'
-import { work } from './mutations/work.js'
+import { deadlineMutations } from './mutations/deadlines.js'
+import { localHandoverMutations } from './mutations/local-handover.js'
+import { observedExpiryMutations } from './mutations/observed.js'
+import { orphanMutations } from './mutations/orphans.js'
+import { quorumMutations } from './mutations/quorum.js'
+import { storeMutations } from './mutations/store.js'
+import { storeLimitMutations } from './mutations/store-limit.js'
+import { waitingMutations } from './mutations/waiting.js'
+import { workMutations } from './mutations/work.js'
 
 export interface Mutation {
   readonly name: string
@@ -31,13 +31,13 @@ export interface Mutation {
 }
 
 export const mutations: readonly Mutation[] = [
-  ...deadlines,
-  ...orphans,
-  ...observed,
-  ...quorum,
-  ...store,
-  ...storeLimit,
-  ...localHandover,
-  ...waiting,
-  ...work,
+  ...deadlineMutations,
+  ...orphanMutations,
+  ...observedExpiryMutations,
+  ...quorumMutations,
+  ...storeMutations,
+  ...storeLimitMutations,
+  ...localHandoverMutations,
+  ...waitingMutations,
+  ...workMutations,
 ]

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdStoreOptions, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { Authority } from '../../../servers/certificates.js'
+import { CertificateAuthority } from '../../../servers/certificates.js'
 import { EtcdServer } from '../../../servers/etcd.js'
 
 const HOUR_MS = 3_600_000
@@ -38,7 +38,7 @@ async function proxyBelow(path: string, port: number) {
 }
 
 describe('the JSON gateway of etcd', () => {
-  const authority = new Authority()
+  const authority = new CertificateAuthority()
   authority.issue('server-only', { usage: 'serverAuth' })
   authority.issue('client')
   const fetch = authority.fetchAs('client')
@@ -50,7 +50,7 @@ describe('the JSON gateway of etcd', () => {
     const fast = '--unsafe-no-fsync'
     server = await EtcdServer.start()
     withoutGateway = await EtcdServer.start([fast, '--enable-grpc-gateway=false', '--host-whitelist', '127.0.0.1'])
-    broken = await EtcdServer.start([fast], { args: authority.demandedBy('server-only'), fetch })
+    broken = await EtcdServer.start([fast], { args: authority.etcdTlsArgs('server-only'), fetch })
     proxy = await proxyBelow('/etcd', server.port)
   })
   afterAll(async () => {

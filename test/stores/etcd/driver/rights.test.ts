@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { askForUsers, EtcdServer, voidTokens } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuthAndLogIn, invalidateAuthTokens } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
 
 const HOUR_MS = 3_600_000
@@ -14,7 +14,7 @@ describe('etcd with authentication', () => {
   beforeAll(async () => {
     server = await EtcdServer.start()
     open = await EtcdServer.start()
-    root = await askForUsers(server.url)
+    root = await enableAuthAndLogIn(server.url)
   })
   afterAll(async () => {
     await server?.stop()
@@ -32,7 +32,7 @@ describe('etcd with authentication', () => {
   it('a token that is no longer valid is replaced', async () => {
     const store = storeOf({ user: 'app', password: 'p' })
     expect(await store.acquire(request)).toMatchObject({ is: 'granted' })
-    await voidTokens(server.url, root)
+    await invalidateAuthTokens(server.url, root)
     expect(await store.renew([request])).toMatchObject([{ is: 'renewed' }])
     expect(await store.release({ ...request, token: 1 })).toEqual({ is: 'released' })
     await store.close()
@@ -61,7 +61,7 @@ describe('etcd with authentication', () => {
   it('a user and a password do no harm while authentication is off, and count when it is switched on', async () => {
     const store = storeOf({ endpoints: [open.url], user: 'app', password: 'p' })
     expect(await store.acquire(request)).toMatchObject({ is: 'granted' })
-    await askForUsers(open.url)
+    await enableAuthAndLogIn(open.url)
     expect(await store.renew([request])).toMatchObject([{ is: 'renewed' }])
     expect(await store.release({ ...request, token: 1 })).toEqual({ is: 'released' })
     await store.close()

@@ -3,20 +3,20 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdStoreOptions, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { Authority } from '../../../servers/certificates.js'
-import { EtcdServer, enableUsers, waitUntil } from '../../../servers/etcd.js'
+import { CertificateAuthority } from '../../../servers/certificates.js'
+import { EtcdServer, enableAuth, waitUntil } from '../../../servers/etcd.js'
 
 const HOUR_MS = 3_600_000
 
 describe('etcd with client certificates', () => {
-  const authority = new Authority()
+  const authority = new CertificateAuthority()
   authority.issue('server', { subject: '/CN=app' }) // which must not become the user of requests without one
   authority.issue('client')
   authority.issue('nameless', { subject: '/O=jobs' })
   const fetch = authority.fetchAs('client')
   const servers: EtcdServer[] = []
   const start = async () => {
-    const server = await EtcdServer.start(undefined, { args: authority.demandedBy('server'), fetch })
+    const server = await EtcdServer.start(undefined, { args: authority.etcdTlsArgs('server'), fetch })
     servers.push(server)
     return server
   }
@@ -62,7 +62,7 @@ describe('etcd with client certificates', () => {
   it('with users as well, a lease needs a certificate without a Common Name, a user and a password', async () => {
     const { url } = await start()
     const tls = ['--cacert', 'ca.pem', '--cert', 'client.pem', '--key', 'client.key']
-    await enableUsers(url, ...tls.map((one) => (one.startsWith('--') ? one : authority.file(one))))
+    await enableAuth(url, ...tls.map((one) => (one.startsWith('--') ? one : authority.file(one))))
     const open = (options: Partial<EtcdStoreOptions>) =>
       createLeases({ store: etcdStore({ endpoints: [url], ...options }) })
     const user = { user: 'app', password: 'p' }

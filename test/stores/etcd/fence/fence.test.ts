@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type EtcdFetch, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, etcdctl, post } from '../../../servers/etcd.js'
+import { EtcdServer, etcdctl, postToGateway } from '../../../servers/etcd.js'
 import { waitUntil } from '../../../servers/waiting.js'
 
 describe('etcdFence', () => {
@@ -17,7 +17,9 @@ describe('etcdFence', () => {
   const base64 = (text: string) => btoa(text)
   /** How often a key has been written. */
   const versionOf = async (key: string) => {
-    const { kvs } = (await post(server.url, '/v3/kv/range', { key: base64(key) })) as { kvs?: { version: string }[] }
+    const { kvs } = (await postToGateway(server.url, '/v3/kv/range', { key: base64(key) })) as {
+      kvs?: { version: string }[]
+    }
     return Number(kvs?.[0]?.version ?? 0)
   }
   const value = (key: string) => etcdctl(server.url, 'get', '--print-value-only', key)
@@ -63,7 +65,7 @@ describe('etcdFence', () => {
     expect(missed).toMatchObject({ succeeded: false, responses: [{ response_range: { count: '1' } }] })
     expect(await fence.transaction(grant(20), write('open'), { resource: 'own' })).toMatchObject({ succeeded: true })
     const body = fence.statement(grant(19), write('done'), { resource: 'own' })
-    const answer = await post(server.url, '/v3/kv/txn', body)
+    const answer = await postToGateway(server.url, '/v3/kv/txn', body)
     expect(() => fence.verify(grant(19), answer, { resource: 'own' })).toThrow(StaleTokenError)
   })
 
@@ -77,7 +79,7 @@ describe('etcdFence', () => {
     for (const none of [undefined, null, {}, { succeeded: true }, { error: 'etcdserver: no leader', code: 14 }])
       expect(() => fence.verify(grant(1), none)).toThrow(/^answer must be the parsed JSON response/)
     // A transaction without writes is valid, and is admitted.
-    const answer = await post(server.url, '/v3/kv/txn', fence.statement(grant(1), {}, { resource: 'empty' }))
+    const answer = await postToGateway(server.url, '/v3/kv/txn', fence.statement(grant(1), {}, { resource: 'empty' }))
     expect(fence.verify(grant(1), answer, { resource: 'empty' })).toEqual({ succeeded: true, responses: [] })
   })
 
@@ -136,7 +138,7 @@ describe('etcdFence', () => {
     const first = await store.acquire(request)
     const held = { key: 'owned', claim: 'a', holder: 'h', token: first.token }
     const commit = (one: typeof held) =>
-      post(server.url, '/v3/kv/txn', {
+      postToGateway(server.url, '/v3/kv/txn', {
         compare: fence.whileHeld(one),
         success: [{ request_put: { key: base64('owned data'), value: base64(one.claim) } }],
       })

@@ -3,9 +3,15 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { askForUsers, EtcdServer, post, voidTokens, waitUntil } from '../../../servers/etcd.js'
+import {
+  EtcdServer,
+  enableAuthAndLogIn,
+  invalidateAuthTokens,
+  postToGateway,
+  waitUntil,
+} from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
 const HOUR_MS = 3_600_000
@@ -55,7 +61,7 @@ describe.concurrent('etcd: batches of operations', () => {
   /** A store with a filled pool of etcd leases, and the bodies of the transactions that it sends. */
   async function open(options: Partial<EtcdStoreOptions> = {}) {
     const sent: string[] = []
-    const clock = skippingClock()
+    const clock = createSkippingClock()
     const store = etcdStore({
       endpoints: [server.url],
       clock,
@@ -150,11 +156,11 @@ describe.concurrent('etcd: batches of operations', () => {
     const many = Array.from({ length: 8 }, fresh)
     const own = (key: string, claim: string) => ask(key, claim, { shares: false })
     for (const key of many) await store.acquire(own(key, 'a'))
-    const { kvs } = (await post(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${many[3]}`) })) as {
+    const { kvs } = (await postToGateway(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${many[3]}`) })) as {
       kvs: { lease: string }[]
     }
     await Promise.all(many.map((key) => store.release(grant(key))))
-    await post(server.url, '/v3/lease/revoke', { ID: kvs[0]?.lease })
+    await postToGateway(server.url, '/v3/lease/revoke', { ID: kvs[0]?.lease })
     sent.length = 0
     const answers = await Promise.all(many.map((key) => store.acquire(own(key, 'b'))))
     expect(answers.every(({ is }) => is === 'granted')).toBe(true)
@@ -251,7 +257,7 @@ describe.concurrent('etcd: batches of operations', () => {
   })
 
   it('a batch cannot bypass permissions, and an invalid auth token is replaced for all members', async () => {
-    const root = await askForUsers(guarded.url)
+    const root = await enableAuthAndLogIn(guarded.url)
     const user = { endpoints: [guarded.url], user: 'app', password: 'p' }
     const elsewhere = etcdStore({ ...user, prefix: 'other/' })
     const many = Array.from({ length: 8 }, fresh)
@@ -265,7 +271,7 @@ describe.concurrent('etcd: batches of operations', () => {
     const granted = await Promise.all(many.map((key) => store.acquire(ask(key))))
     expect(granted.every(({ is }) => is === 'granted')).toBe(true)
     expect(sent.length).toBe(1)
-    await voidTokens(guarded.url, root)
+    await invalidateAuthTokens(guarded.url, root)
     sent.length = 0
     const ends = await Promise.all(many.map((key) => store.release(grant(key))))
     expect(ends.every(({ is }) => is === 'released')).toBe(true)

@@ -4,9 +4,9 @@ import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, enableUsers, post, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuth, postToGateway, waitUntil } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
-import { naiveLock } from './naive.js'
+import { createNaiveLock } from './naive.js'
 
 const TTL_MS = 30_000
 
@@ -33,8 +33,10 @@ describe.concurrent('etcd, common faults of locks', () => {
 
   /** For how many seconds etcd has granted the etcd lease on which a key is. */
   async function grantedSeconds(key: string): Promise<number> {
-    const { kvs } = (await post(server.url, '/v3/kv/range', { key: btoa(key) })) as { kvs: { lease: string }[] }
-    return Number((await post(server.url, '/v3/lease/timetolive', { ID: kvs[0]?.lease })).grantedTTL)
+    const { kvs } = (await postToGateway(server.url, '/v3/kv/range', { key: btoa(key) })) as {
+      kvs: { lease: string }[]
+    }
+    return Number((await postToGateway(server.url, '/v3/lease/timetolive', { ID: kvs[0]?.lease })).grantedTTL)
   }
 
   it.each([10_001, 13_900, 20_500])('%i ms are rounded up on the server, never down', async (ttlMs) => {
@@ -43,7 +45,7 @@ describe.concurrent('etcd, common faults of locks', () => {
     const seconds = await grantedSeconds(`holdfast/h/${key}`)
     expect(1_000 * seconds).toBeGreaterThanOrEqual(ttlMs)
     expect((answer as { ttlMs: number }).ttlMs).toBeLessThanOrEqual(1_000 * seconds)
-    await naiveLock(server.url, key, 'a', ttlMs).acquire()
+    await createNaiveLock(server.url, key, 'a', ttlMs).acquire()
     expect(1_000 * (await grantedSeconds(`lock/${key}`))).toBeLessThan(ttlMs) // It counts on more time than etcd granted.
   })
 
@@ -54,11 +56,11 @@ describe.concurrent('etcd, common faults of locks', () => {
     for (const name of names) expect(await store.acquire(ask(name))).toMatchObject({ is: 'granted' })
     await store.release({ ...ask(key), token: 1 })
     for (const name of names.slice(1)) expect(await store.inspect(name)).toMatchObject({ key: name, state: 'held' })
-    const [one, other] = [key, `${key}:1`].map((name) => naiveLock(server.url, name, name, TTL_MS))
+    const [one, other] = [key, `${key}:1`].map((name) => createNaiveLock(server.url, name, name, TTL_MS))
     await one?.acquire()
     await other?.acquire()
     await one?.release()
-    expect(await naiveLock(server.url, `${key}:1`, 'z', TTL_MS).acquire()).toBe(true) // two holders at once
+    expect(await createNaiveLock(server.url, `${key}:1`, 'z', TTL_MS).acquire()).toBe(true) // two holders at once
     expect(other?.actsAsHolder).toBe(true)
   })
 
@@ -68,7 +70,7 @@ describe.concurrent('etcd, common faults of locks', () => {
     await store.acquire(ask(key))
     const outcomes = await Promise.all(Array.from({ length: 8 }, () => store.renew([ask(key)])))
     expect(outcomes.flat().map(({ is }) => is)).toEqual(Array.from({ length: 8 }, () => 'renewed'))
-    const plain = naiveLock(server.url, key, 'a', TTL_MS)
+    const plain = createNaiveLock(server.url, key, 'a', TTL_MS)
     await plain.acquire()
     await waitUntil('a fight with itself', async () => {
       const all = await Promise.all(Array.from({ length: 8 }, () => plain.renew()))
@@ -92,7 +94,7 @@ describe.concurrent('etcd, common faults of locks', () => {
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/no connection to etcd/) })
     expect(asked).toBeLessThan(60)
     await client.close()
-    expect(await naiveLock(closed, 'k', 'a', TTL_MS).acquire()).toBe(false) // the same as when another has it
+    expect(await createNaiveLock(closed, 'k', 'a', TTL_MS).acquire()).toBe(false) // the same as when another has it
   })
 
   it('a holder that gets no responses stops before another client acquires', async () => {
@@ -100,7 +102,7 @@ describe.concurrent('etcd, common faults of locks', () => {
     const key = fresh()
     const client = createLeases({ store: open(url), ttlMs: 3_000 })
     const lease = await client.acquire(key, { waitMs: 30_000 })
-    const plain = naiveLock(url, key, 'a', 3_000)
+    const plain = createNaiveLock(url, key, 'a', 3_000)
     await plain.acquire()
     proxy.hang()
     const other = open()
@@ -108,7 +110,7 @@ describe.concurrent('etcd, common faults of locks', () => {
     expect(lease.held).toBe(false)
     await waitUntil('the abort', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
-    await waitUntil('its twin', () => naiveLock(server.url, key, 'b', 3_000).acquire())
+    await waitUntil('its twin', () => createNaiveLock(server.url, key, 'b', 3_000).acquire())
     expect(plain.actsAsHolder).toBe(true) // It never learns of the loss.
     await client.close({ drainMs: 0 }).catch(() => {})
   })
@@ -119,7 +121,7 @@ describe.concurrent('etcd, common faults of locks', () => {
     expect(await one.acquire(ask(key, 'claim 1', 'node-1'))).toMatchObject({ is: 'granted' })
     expect(await two.acquire(ask(key, 'claim 2', 'node-1'))).toMatchObject({ is: 'held', holder: 'node-1' })
     expect(await two.acquire(ask(key, 'claim 1x', 'node-10'))).toMatchObject({ is: 'held', holder: 'node-1' })
-    const lock = (who: string) => naiveLock(server.url, key, who, TTL_MS).acquire()
+    const lock = (who: string) => createNaiveLock(server.url, key, who, TTL_MS).acquire()
     expect([await lock('node-1'), await lock('node-1'), await lock('node-10')]).toEqual([true, true, true])
   })
 
@@ -135,7 +137,7 @@ describe.concurrent('etcd, common faults of locks', () => {
       onEvent: ({ type }) => type === 'renewal-failed' && failed++,
     })
     const lease = await client.acquire(key, { waitMs: 30_000 })
-    const plain = naiveLock(url, key, 'a', TTL_MS)
+    const plain = createNaiveLock(url, key, 'a', TTL_MS)
     await plain.acquire()
     for (const fault of [() => proxy.refuse(), () => proxy.swallowReplies()]) {
       const before = failed
@@ -162,12 +164,12 @@ describe.concurrent('etcd, common faults of locks', () => {
     const key = 'k'
     const secured = await EtcdServer.start()
     onTestFinished(() => secured.stop())
-    await enableUsers(secured.url)
+    await enableAuth(secured.url)
     const leases = createLeases({ store: etcdStore({ endpoints: [secured.url], user: 'unknown', password: 'x' }) })
     const error = await leases.acquire(key, { waitMs: Number.POSITIVE_INFINITY }).catch((thrown: unknown) => thrown)
     expect(error).toMatchObject({ outcome: 'none', permanent: true, message: expect.stringMatching(/authentication/) })
     await leases.close()
-    const lost = naiveLock(secured.url, key, 'a', TTL_MS)
+    const lost = createNaiveLock(secured.url, key, 'a', TTL_MS)
     expect([await lost.acquire(), await lost.acquire()]).toEqual([false, false]) // It fails silently for ever.
   })
 })

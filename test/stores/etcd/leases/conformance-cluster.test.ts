@@ -1,10 +1,10 @@
 // The etcd store under the whole suite on three servers that vote. Only the topology is new, so it runs in the soak.
 import { describe } from 'vitest'
 import { EtcdCluster } from '../../../servers/etcd.js'
-import { etcdConformance } from '../conformance.js'
+import { defineConformanceTests } from '../conformance.js'
 
 describe.runIf(process.env.HOLDFAST_SOAK === '1')('in the soak', () => {
-  etcdConformance(
+  defineConformanceTests(
     'etcd, three members',
     () => EtcdCluster.start(),
     ({ urls }) => urls,

@@ -1,8 +1,8 @@
 // The etcd store under the suite with claims that share their etcd leases, as those of a client do.
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer } from '../../../servers/etcd.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
-import { etcdConformance } from '../conformance.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { defineConformanceTests } from '../conformance.js'
 
 function sharing(store: EtcdStore): EtcdStore {
   return {
@@ -16,12 +16,12 @@ function sharing(store: EtcdStore): EtcdStore {
   }
 }
 
-etcdConformance(
+defineConformanceTests(
   'etcd, shared leases',
   () => EtcdServer.start(),
   ({ url }) => [url],
   (options) => sharing(etcdStore(options)),
   // In this case the holder and its rival use one store. They share an etcd lease, so the rival's acquire may extend the
   // holder's key. shared-leases.test.ts checks the remaining time with a rival in another process.
-  ownConformance.filter(({ id }) => id !== 'G13-remaining-is-an-upper-bound'),
+  extendedConformance.filter(({ id }) => id !== 'G13-remaining-is-an-upper-bound'),
 )

@@ -1,9 +1,9 @@
 // The etcd store under the whole suite on one server.
 
 import { EtcdServer } from '../../../servers/etcd.js'
-import { etcdConformance } from '../conformance.js'
+import { defineConformanceTests } from '../conformance.js'
 
-etcdConformance(
+defineConformanceTests(
   'etcd',
   () => EtcdServer.start(),
   ({ url }) => [url],

@@ -4,9 +4,16 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { CallOptions } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdCluster, type EtcdServer, PATIENT_MS, post, realSleep, waitUntil } from '../../../servers/etcd.js'
+import {
+  EtcdCluster,
+  type EtcdServer,
+  LONG_TIMEOUT_MS,
+  postToGateway,
+  realSleep,
+  waitUntil,
+} from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
-import { naiveSharing } from './naive.js'
+import { createNaiveSharedLease } from './naive.js'
 
 const TTL_MS = 8_000
 
@@ -30,9 +37,9 @@ describe('etcd with a leader that was deposed while paused', () => {
 
   /** Pauses the leader until it is replaced, resumes it in isolation during `work`, then reconnects it. */
   async function depose(leader: EtcdServer, forMs: number, work: () => Promise<unknown>) {
-    cluster.cutOff(leader) // else it could learn of the new leader as soon as it wakes
+    cluster.isolate(leader) // else it could learn of the new leader as soon as it wakes
     await leader.freeze()
-    await waitUntil('another leader', async () => (await cluster.leader()) !== leader)
+    await waitUntil('another leader', async () => (await cluster.waitForLeader()) !== leader)
     await realSleep(forMs)
     leader.thaw()
     await work()
@@ -42,20 +49,24 @@ describe('etcd with a leader that was deposed while paused', () => {
   /** The create revisions of the queue entries of a key. */
   async function placesOf(url: string, key: string): Promise<string[]> {
     const range = { key: btoa(`holdfast/h/${key}\0`), range_end: btoa(`holdfast/h/${key}\x01`) }
-    const { kvs = [] } = (await post(url, '/v3/kv/range', range, PATIENT_MS)) as { kvs?: { create_revision: string }[] }
+    const { kvs = [] } = (await postToGateway(url, '/v3/kv/range', range, LONG_TIMEOUT_MS)) as {
+      kvs?: { create_revision: string }[]
+    }
     return kvs.map(({ create_revision }) => create_revision)
   }
 
   /** Checks that a lease and a queue entry survive a deposition. Returns whether a plain etcd lease was revoked in it. */
   async function surviveDeposition(): Promise<boolean> {
-    const leader = await cluster.leader()
+    const leader = await cluster.waitForLeader()
     const urls = urlsWithout(leader)
     const [url = ''] = urls
     // Frequent renewals leave most of the ttl for the election.
     const client = () => createLeases({ store: withLongQueueEntries(urls), ttlMs: TTL_MS, renewEveryMs: 1_000 })
     const [holder, other] = [client(), client()]
     // A leader revokes 16 at a time. Before it gets to the rest, it has learned of the new leader.
-    const plain = await Promise.all(Array.from({ length: 24 }, (_, i) => naiveSharing(url, [`plain ${i}`], TTL_MS / 4)))
+    const plain = await Promise.all(
+      Array.from({ length: 24 }, (_, i) => createNaiveSharedLease(url, [`plain ${i}`], TTL_MS / 4)),
+    )
     const leases = await Promise.all([holder.acquire('shared'), holder.acquire('alone', { maxHoldMs: 3_600_000 })])
     const waiting = other.acquire('shared', { waitMs: 120_000 })
     const places = await waitUntil('a queue entry', async () => {
@@ -70,7 +81,8 @@ describe('etcd with a leader that was deposed while paused', () => {
       }
     })()
     await depose(leader, TTL_MS, () => realSleep(800))
-    const isOneGone = async () => (await Promise.all(plain.map((one) => one.standing().catch(() => 1)))).includes(0)
+    const isOneGone = async () =>
+      (await Promise.all(plain.map((one) => one.countRemainingKeys().catch(() => 1)))).includes(0)
     const hasRevoked = await waitUntil('the end of etcd leases that are kept alive', isOneGone, 15_000).catch(
       () => false,
     )
@@ -93,7 +105,7 @@ describe('etcd with a leader that was deposed while paused', () => {
   })
 
   it('G1: no grant or renewal relies on a keep-alive that only the former leader accepted', async () => {
-    const leader = await cluster.leader()
+    const leader = await cluster.waitForLeader()
     const accepted: string[] = []
     let transactions = 0
     const open = () =>

@@ -7,12 +7,12 @@ import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { Gateway } from '../../../../src/stores/etcd/driver/gateway.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, etcdctl, post, realSleep, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, etcdctl, postToGateway, realSleep, waitUntil } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
-import { waitingFor } from '../../shared/watches/signals.js'
-import { FIRST_CALL } from '../first-endpoint.js'
-import { naivePlace } from './naive.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { countAbortListeners } from '../../shared/watches/signals.js'
+import { FIRST_CALL_OPTIONS } from '../first-endpoint.js'
+import { enqueueNaiveWaiter } from './naive.js'
 
 const HOUR_MS = 3_600_000
 
@@ -82,10 +82,10 @@ describe('etcd behind a proxy', () => {
     expect(again).toMatchObject({ is: 'granted', replaced: true })
     expect(again.token).toBeGreaterThan(token ?? 0)
 
-    const lease = (await post(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${key}`) })) as {
+    const lease = (await postToGateway(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${key}`) })) as {
       kvs: { lease: string }[]
     }
-    const left = async () => (await post(server.url, '/v3/lease/timetolive', { ID: lease.kvs[0]?.lease })).TTL
+    const left = async () => (await postToGateway(server.url, '/v3/lease/timetolive', { ID: lease.kvs[0]?.lease })).TTL
     const before = Number(await left())
     // The renewal shows only until the time has fallen as low again.
     await waitUntil('three seconds to pass', async () => Number(await left()) <= before - 3)
@@ -155,7 +155,7 @@ describe('etcd behind a proxy', () => {
     expect(await failed(unreachable.acquire(request('x', 'a')))).toMatchObject({ outcome: 'none' })
     const second = etcdStore({ endpoints: [closed, server.url] })
     expect(await second.acquire(request(fresh(), 'a'))).toMatchObject({ is: 'granted' })
-    const clock = skippingClock()
+    const clock = createSkippingClock()
     let isHung = false
     const store = etcdStore({
       endpoints: [`http://127.0.0.1:${proxy.port}`],
@@ -197,10 +197,10 @@ describe('etcd behind a proxy', () => {
     const client = createLeases({ store: far, closeStore: false })
     const key = fresh()
     const lease = await client.acquire(key, { ttlMs: 30_000 })
-    const { kvs } = (await post(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${key}`) })) as {
+    const { kvs } = (await postToGateway(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${key}`) })) as {
       kvs: { lease: string }[]
     }
-    await post(server.url, '/v3/lease/revoke', { ID: kvs[0]?.lease })
+    await postToGateway(server.url, '/v3/lease/revoke', { ID: kvs[0]?.lease })
     await expect(lease.renew()).rejects.toMatchObject({ reason: 'expired' })
     expect(lease.signal.reason).toBeInstanceOf(LeaseLostError)
     const next = await client.acquire(key)
@@ -259,9 +259,9 @@ describe('etcd behind a proxy', () => {
     const store = etcdStore({ endpoints: [server.url] })
     const key = fresh()
     await store.acquire(request(key, 'a'))
-    const { leases } = (await post(server.url, '/v3/lease/leases', {})) as { leases: { ID: string }[] }
+    const { leases } = (await postToGateway(server.url, '/v3/lease/leases', {})) as { leases: { ID: string }[] }
     await store.release(grant(key, 'a'))
-    for (const { ID } of leases) await post(server.url, '/v3/lease/revoke', { ID })
+    for (const { ID } of leases) await postToGateway(server.url, '/v3/lease/revoke', { ID })
     expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'granted' })
     expect(await store.renew([{ key, claim: 'b', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
     expect(await store.release(grant(key, 'b'))).toEqual({ is: 'released' })
@@ -275,7 +275,7 @@ describe('etcd behind a proxy', () => {
     const waiting = client.acquire(key, { ttlMs: 6_000, renewEveryMs: 1_000, callTimeoutMs: 4_300, waitMs: 60_000 })
     await waitUntil('a queue entry', async () => (await far.inspect(key))?.waiters.length === 1)
     const line = { key: btoa(`holdfast/h/${key}\0`), range_end: btoa(`holdfast/h/${key}\x01`) }
-    await post(server.url, '/v3/kv/deleterange', line)
+    await postToGateway(server.url, '/v3/kv/deleterange', line)
     await waitUntil('the place again', async () => (await far.inspect(key))?.waiters.length === 1)
     await realSleep(12_000) // two ttls of the waiter
     await far.release(grant(key, 'holder'))
@@ -288,15 +288,15 @@ describe('etcd behind a proxy', () => {
 
   it.concurrent('negative control: a naive waiter whose etcd lease has expired acquires without holding a key', async () => {
     const name = fresh()
-    const holder = await naivePlace(server.url, name, 120_000)
-    expect(await holder.enter()).toBe('in')
-    const waiter = await naivePlace(server.url, name, 4_000)
-    const entered = waiter.enter()
-    await waitUntil('the end of its etcd lease', async () => !(await waiter.stands()))
+    const holder = await enqueueNaiveWaiter(server.url, name, 120_000)
+    expect(await holder.waitUntilFirst()).toBe('in')
+    const waiter = await enqueueNaiveWaiter(server.url, name, 4_000)
+    const entered = waiter.waitUntilFirst()
+    await waitUntil('the end of its etcd lease', async () => !(await waiter.isQueued()))
     await holder.leave()
     expect(await entered).toBe('in')
-    const third = await naivePlace(server.url, name, 120_000)
-    expect(await third.enter()).toBe('in') // two holders at once
+    const third = await enqueueNaiveWaiter(server.url, name, 120_000)
+    expect(await third.waitUntilFirst()).toBe('in') // two holders at once
   })
 
   it.concurrent('streams that end at once are reopened with backoff, and reads wake the waiter', async () => {
@@ -355,7 +355,7 @@ describe('etcd behind a proxy', () => {
     proxy.cut()
     await far.release(grant(key, 'a'))
     for (let i = 0; i < 5; i++) await etcdctl(server.url, 'put', 'noise', String(i))
-    const { header } = (await post(server.url, '/v3/kv/range', { key: btoa('noise') })) as {
+    const { header } = (await postToGateway(server.url, '/v3/kv/range', { key: btoa('noise') })) as {
       header: { revision: string }
     }
     await etcdctl(server.url, 'compact', header.revision)
@@ -369,7 +369,7 @@ describe('etcd behind a proxy', () => {
     const own = await tcpProxy({ port: server.port })
     const endpoints = [`http://127.0.0.1:${own.port}`, server.url]
     const gateway = new Gateway({ endpoints }, systemClock)
-    await gateway.request('a read', '/kv/range', { key: btoa('x') }, gateway.createDeadline(FIRST_CALL))
+    await gateway.request('a read', '/kv/range', { key: btoa('x') }, gateway.createDeadline(FIRST_CALL_OPTIONS))
     const body = JSON.stringify({ create_request: { key: btoa('never written') } })
     let lines = 0
     const streams = Array.from({ length: 3 }, async () => {
@@ -400,7 +400,7 @@ describe('etcd behind a proxy', () => {
         break
       }
     }
-    expect(waitingFor(signal)).toBe(0)
+    expect(countAbortListeners(signal)).toBe(0)
     let lines = 0
     const open = (async () => {
       for await (const _ of gateway.stream('a watch', '/watch', body, signal)) lines++
@@ -408,7 +408,7 @@ describe('etcd behind a proxy', () => {
     await waitUntil('the stream', () => lines > 0)
     gateway.close()
     await open
-    expect(waitingFor(signal)).toBe(0)
+    expect(countAbortListeners(signal)).toBe(0)
   })
 
   it('renewals that overlap are all renewed, and shorten nothing', async () => {

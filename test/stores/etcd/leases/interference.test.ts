@@ -4,7 +4,7 @@ import { systemClock } from '../../../../src/core/clock.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { buildNames } from '../../../../src/stores/etcd/leases/names.js'
 import { EtcdServer } from '../../../servers/etcd.js'
-import { lenientClock } from '../../shared/sql/timing.js'
+import { createLenientClock } from '../../shared/sql/timing.js'
 
 const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
@@ -35,7 +35,7 @@ type Interference = (send: () => Promise<Response>, body: string) => Promise<Res
 
 /** A store with a prefix of its own. `on` puts a function in the way of all later requests to a path. */
 function open(prefix = `${keys++}/`) {
-  const clock = lenientClock()
+  const clock = createLenientClock()
   const interferences = new Map<string, Interference>()
   const paths: string[] = []
   const store = etcdStore({

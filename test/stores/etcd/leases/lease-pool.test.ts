@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { askForUsers, EtcdServer, realSleep, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuthAndLogIn, realSleep, waitUntil } from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
 const SLEEP_MS = 5_000
@@ -17,7 +17,7 @@ describe.concurrent('etcd leases', () => {
   beforeAll(async () => {
     server = await EtcdServer.start()
     guarded = await EtcdServer.start()
-    await askForUsers(guarded.url)
+    await enableAuthAndLogIn(guarded.url)
   })
   afterAll(async () => {
     for (const proxy of proxies) await proxy.close()

@@ -1,7 +1,7 @@
 // Leases that last for years, as schedules use them to store a value, must not leave etcd leases behind.
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdServer, post, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, postToGateway, waitUntil } from '../../../servers/etcd.js'
 
 const YEAR_S = 365 * 86_400
 let server: EtcdServer
@@ -14,8 +14,8 @@ const open = () => etcdStore({ endpoints: [server.url] })
 const request = (claim: string) => ({ key: 'k', claim, holder: 'h', ttlMs: 10_000 * YEAR_S, meta: claim })
 
 async function longEtcdLeases(): Promise<string[]> {
-  const { leases = [] } = (await post(server.url, '/v3/lease/leases', {})) as { leases?: { ID: string }[] }
-  const times = await Promise.all(leases.map((lease) => post(server.url, '/v3/lease/timetolive', lease)))
+  const { leases = [] } = (await postToGateway(server.url, '/v3/lease/leases', {})) as { leases?: { ID: string }[] }
+  const times = await Promise.all(leases.map((lease) => postToGateway(server.url, '/v3/lease/timetolive', lease)))
   return times.filter(({ TTL }) => Number(TTL) > YEAR_S).map(({ ID }) => String(ID))
 }
 
@@ -35,16 +35,18 @@ it('replacing, refusing and releasing a lease of ten years leave no unused etcd 
 it('a replacement keeps an etcd lease that has another key, as those of version 0.1.0 may', async () => {
   await open().acquire(request('0'))
   const [lease] = await longEtcdLeases()
-  await post(server.url, '/v3/kv/put', { key: btoa('other'), lease })
+  await postToGateway(server.url, '/v3/kv/put', { key: btoa('other'), lease })
   await open().acquire({ ...request('1'), replaces: '0' })
   expect(await longEtcdLeases()).toContain(lease)
 })
 
 it('a replacement keeps a short etcd lease, which its process may use again', async () => {
   await open().acquire({ ...request('0'), ttlMs: 600_000, shares: true })
-  const { leases } = await post(server.url, '/v3/lease/leases', {})
+  const { leases } = await postToGateway(server.url, '/v3/lease/leases', {})
   await open().acquire({ ...request('1'), replaces: '0' })
-  expect((await post(server.url, '/v3/lease/leases', {})).leases).toEqual(expect.arrayContaining(leases as object[]))
+  expect((await postToGateway(server.url, '/v3/lease/leases', {})).leases).toEqual(
+    expect.arrayContaining(leases as object[]),
+  )
 })
 
 it('leases of ten years never share an etcd lease, so that revoking one cannot race with an acquire', async () => {

@@ -25,12 +25,12 @@ describe('etcd, three members, some of them cut off', () => {
     waitUntil(what, () => work().catch(() => undefined), 60_000)
 
   it('an isolated leader neither grants nor answers "held"; the majority keeps the leases', async () => {
-    const leader = await cluster.leader()
+    const leader = await cluster.waitForLeader()
     const others = cluster.urls.filter((url) => url !== leader.url)
     const [lone, rest] = [at(leader.url), at(...others)]
     const client = createLeases({ store: at(leader.url, ...others), ttlMs: 600_000, callTimeoutMs: 2_000 })
     const lease = await again('a lease', () => client.acquire('held'))
-    cluster.cutOff(leader)
+    cluster.isolate(leader)
     const reported = ['held', 'free'].flatMap((key) => [
       errorOf(lone.acquire(ask(key, 'x'), { timeoutMs: 2_000 })),
       errorOf(lone.inspect(key, { timeoutMs: 2_000 })),
@@ -61,12 +61,12 @@ describe('etcd, three members, some of them cut off', () => {
   })
 
   it('a follower that is cut off costs one timeout: the next endpoint answers', async () => {
-    const leader = await cluster.leader()
+    const leader = await cluster.waitForLeader()
     const follower = cluster.nodes.find((node) => node !== leader)
     if (follower === undefined) throw new Error('no follower')
     const store = at(follower.url, ...cluster.urls.filter((url) => url !== follower.url))
     await useFirstEndpoint(store)
-    cluster.cutOff(follower)
+    cluster.isolate(follower)
     expect(await errorOf(store.acquire(ask('follower', 'a'), { timeoutMs: 1_000 }))).toBeInstanceOf(StoreError)
     expect(await again('a grant', () => store.acquire(ask('follower', 'a')))).toMatchObject({ is: 'granted' })
     cluster.heal()
@@ -80,7 +80,7 @@ describe('etcd, three members, some of them cut off', () => {
   it('when all members are isolated, acquires fail with an error and the holder stops in time', async () => {
     const client = createLeases({ store: at(...cluster.urls) })
     const lease = await again('a lease', () => client.acquire('lost', { ttlMs: 3_000 }))
-    cluster.cutOff(...cluster.nodes)
+    cluster.isolate(...cluster.nodes)
     const asked = cluster.urls.flatMap((url) =>
       ['lost', 'other'].map(async (key) => {
         const store = at(url)

@@ -2,9 +2,9 @@
 import { it, onTestFinished } from 'vitest'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, post } from '../../../servers/etcd.js'
+import { EtcdServer, postToGateway } from '../../../servers/etcd.js'
 import { expectBoundedResources, RECENT_KEYS_MAX } from '../../shared/resources.js'
-import { keysPerEtcdLease } from '../attached-keys.js'
+import { countKeysPerEtcdLease } from '../attached-keys.js'
 
 it('after many keys and waits, etcd holds few connections, watchers, etcd leases and keys on each', async () => {
   const server = await EtcdServer.start()
@@ -12,11 +12,11 @@ it('after many keys and waits, etcd holds few connections, watchers, etcd leases
   const proxy = await tcpProxy({ port: server.port })
   onTestFinished(() => proxy.close())
   await expectBoundedResources({
-    open: () => etcdStore({ endpoints: [`http://127.0.0.1:${proxy.port}`] }),
-    async count() {
+    createStore: () => etcdStore({ endpoints: [`http://127.0.0.1:${proxy.port}`] }),
+    async countResources() {
       const metrics = await (await fetch(`${server.url}/metrics`)).text()
-      const { leases } = await post(server.url, '/v3/lease/leases', {})
-      const [largest] = await keysPerEtcdLease(server.url, 'holdfast/')
+      const { leases } = await postToGateway(server.url, '/v3/lease/leases', {})
+      const [largest] = await countKeysPerEtcdLease(server.url, 'holdfast/')
       return {
         connections: proxy.counts.open,
         watchers: Number(/^etcd_debugging_mvcc_watcher_total (\d+)/m.exec(metrics)?.[1]),

@@ -1,8 +1,8 @@
 // For how long etcd remembers claims that have ended, so that an acquire which arrives late is refused.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdServer, post } from '../../../servers/etcd.js'
-import { keysPerEtcdLease } from '../attached-keys.js'
+import { EtcdServer, postToGateway } from '../../../servers/etcd.js'
+import { countKeysPerEtcdLease } from '../attached-keys.js'
 
 const [MINUTE_S, HOUR_S] = [60, 3_600]
 const DAY_S = 24 * HOUR_S
@@ -25,8 +25,10 @@ describe('etcd remembers a claim that has ended', () => {
     expect(await store.acquire(ask('k', 30))).toMatchObject({ is: 'held', because: 'ended' })
     await store.close()
     const name = how === 'release' ? `${store.prefix}l/k` : `${store.prefix}t/k\0a`
-    const { kvs } = (await post(server.url, '/v3/kv/range', { key: btoa(name) })) as { kvs: { lease: string }[] }
-    return Number((await post(server.url, '/v3/lease/timetolive', { ID: kvs[0]?.lease })).grantedTTL)
+    const { kvs } = (await postToGateway(server.url, '/v3/kv/range', { key: btoa(name) })) as {
+      kvs: { lease: string }[]
+    }
+    return Number((await postToGateway(server.url, '/v3/lease/timetolive', { ID: kvs[0]?.lease })).grantedTTL)
   }
 
   it.each([
@@ -61,7 +63,7 @@ describe('etcd remembers a claim that has ended', () => {
     // Withdrawals of one key fill most of the first etcd lease, and the concurrent calls then cross its limit.
     await Promise.all(keys(245).map((claim) => store.withdraw('busy', claim, call)))
     await Promise.all(keys(8).map((key) => end(store, key)))
-    expect(await keysPerEtcdLease(server.url, `${store.prefix}l/`)).toEqual([5, 3])
+    expect(await countKeysPerEtcdLease(server.url, `${store.prefix}l/`)).toEqual([5, 3])
     for (const key of keys(8)) expect(await store.acquire(request(key), call)).toMatchObject({ because: 'ended' })
     await store.close()
   })
@@ -74,7 +76,7 @@ describe('etcd remembers a claim that has ended', () => {
     }
     await lock('first', 'a')
     for (const claim of 'abcde') await Promise.all(keys(64).map((key) => lock(key, claim)))
-    expect(await keysPerEtcdLease(server.url, `${store.prefix}l/`)).toEqual([65])
+    expect(await countKeysPerEtcdLease(server.url, `${store.prefix}l/`)).toEqual([65])
     await store.close()
   })
 })

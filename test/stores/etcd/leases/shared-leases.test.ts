@@ -4,8 +4,8 @@ import { createLeases } from '../../../../src/index.js'
 import type { RenewRequest } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, post, waitUntil } from '../../../servers/etcd.js'
-import { naiveSharing } from './naive.js'
+import { EtcdServer, postToGateway, waitUntil } from '../../../servers/etcd.js'
+import { createNaiveSharedLease } from './naive.js'
 
 const TTL_MS = 4_000
 
@@ -24,7 +24,7 @@ describe.concurrent('etcd leases that are shared', () => {
 
   /** The etcd lease on which a key is; undefined when the key is free. */
   async function etcdLeaseOf(key: string): Promise<string | undefined> {
-    const answer = await post(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${key}`) })
+    const answer = await postToGateway(server.url, '/v3/kv/range', { key: btoa(`holdfast/h/${key}`) })
     return (answer as { kvs?: { lease: string }[] }).kvs?.[0]?.lease
   }
   async function between(): Promise<TcpProxy> {
@@ -129,13 +129,13 @@ describe.concurrent('etcd leases that are shared', () => {
     const [left, stays] = [fresh(), fresh()]
     const sinceMs = performance.now()
     for (const key of [left, stays]) await store.acquire(ask(key, 'a'))
-    const plain = await naiveSharing(server.url, [fresh(), fresh()], TTL_MS)
+    const plain = await createNaiveSharedLease(server.url, [fresh(), fresh()], TTL_MS)
     await renewUntil('the end of its ttl', store, ask(stays, 'a'), async () => {
       await plain.renew()
       return (await etcdLeaseOf(left)) === undefined
     })
     expect(performance.now() - sinceMs).toBeGreaterThan(TTL_MS)
-    expect(await plain.standing()).toBe(2) // The abandoned key is kept for ever.
+    expect(await plain.countRemainingKeys()).toBe(2) // The abandoned key is kept for ever.
     await store.close()
   })
 
@@ -205,7 +205,7 @@ describe.concurrent('etcd leases that are shared', () => {
     const store = open()
     const both = [fresh(), fresh()].map((key) => ({ ...ask(key, 'a'), ttlMs: 600_000 }))
     for (const one of both) await store.acquire(one)
-    await post(server.url, '/v3/lease/revoke', { ID: await etcdLeaseOf(both[0]?.key ?? '') })
+    await postToGateway(server.url, '/v3/lease/revoke', { ID: await etcdLeaseOf(both[0]?.key ?? '') })
     const lost = { is: 'lost', reason: 'expired' }
     expect(await store.renew(both)).toEqual([lost, lost])
     expect(await store.acquire(ask(both[0]?.key ?? '', 'b'))).toMatchObject({ is: 'granted' })

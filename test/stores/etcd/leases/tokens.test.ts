@@ -7,7 +7,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { LeaseEvent } from '../../../../src/index.js'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdFetch, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdServer, enableUsers, etcdctl, realSleep, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuth, etcdctl, realSleep, waitUntil } from '../../../servers/etcd.js'
 import { programPath } from '../../../servers/programs.js'
 
 /** For so long a token of the tests is valid; a simple one counts from its last use, a jwt from a whole second. */
@@ -43,7 +43,7 @@ describe.concurrent('etcd with users', () => {
     for (const [kind, more] of Object.entries(flags)) {
       const server = await EtcdServer.start(['--unsafe-no-fsync', ...more])
       servers[kind] = server
-      await enableUsers(server.url)
+      await enableAuth(server.url)
     }
   })
   afterAll(async () => {

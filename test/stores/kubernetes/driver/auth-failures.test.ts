@@ -5,11 +5,11 @@ import { createLeases } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
 import { captureWarningsWithCode } from '../../../core/expected-warnings.js'
-import { virtualApi } from '../virtual.js'
+import { createVirtualApi } from '../virtual-api.js'
 
 /** Clients of one API server, in as many processes. */
 function world() {
-  const { clock, api, refuse } = virtualApi()
+  const { clock, api, refuse } = createVirtualApi()
   let clients = 0
   const open = () => {
     const random = seededRandom(++clients)

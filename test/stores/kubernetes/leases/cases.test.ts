@@ -6,7 +6,7 @@ import { KubernetesServer } from '../../../servers/kubernetes.js'
 import { type KubernetesNamespace, ROLE_VERBS } from '../../../servers/kubernetes-namespace.js'
 import { KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { type Mounted, mount } from '../harness.js'
+import { type MountedServiceAccount, mountServiceAccount } from '../harness.js'
 import { NaiveElector } from './naive.js'
 
 // With more at once, a busy machine lets a lease expire between two steps of a test.
@@ -25,7 +25,7 @@ afterAll(() => server?.stop())
 class Stage {
   readonly proxy: KubernetesProxy
   readonly namespace: KubernetesNamespace
-  readonly #mounted: Mounted[] = []
+  readonly #mounted: MountedServiceAccount[] = []
   readonly #clients: Leases[] = []
 
   constructor(proxy: KubernetesProxy, namespace: KubernetesNamespace) {
@@ -35,7 +35,7 @@ class Stage {
 
   /** A pod, and clients in it. */
   readonly pod = ({ token }: { token: string } = this.namespace) => {
-    const mounted = mount(this.proxy, { name: this.namespace.name, token })
+    const mounted = mountServiceAccount(this.proxy, { name: this.namespace.name, token })
     this.#mounted.push(mounted)
     const events: LeaseEvent[] = []
     const client = (options: Partial<Parameters<typeof createLeases>[0]> = {}) => {
@@ -53,7 +53,7 @@ class Stage {
     return { api: mounted.api, token, client, events }
   }
 
-  readonly spec = async (key: string) => (await this.namespace.lease(key))?.spec
+  readonly spec = async (key: string) => (await this.namespace.readLease(key))?.spec
 
   async end(): Promise<void> {
     this.proxy.heal()
@@ -91,7 +91,7 @@ it.concurrent(
         /^ttlMs must be at least 1000 on the kubernetes/,
       )
     const key = fresh()
-    await new NaiveElector(api, key, 'naive', { ttlMs: 1_500 }).turn()
+    await new NaiveElector(api, key, 'naive', { ttlMs: 1_500 }).tryAcquireOrRenew()
     expect((await spec(key))?.leaseDurationSeconds).toBe(1) // and half a second of two holders
   }),
 )
@@ -102,7 +102,7 @@ it.concurrent(
     const key = fresh()
     const { client, events, api } = pod()
     const lease = await client({ renewEveryMs: 100, callTimeoutMs: PATIENT_MS }).acquire(key)
-    proxy.fault({ verb: 'update', is: 'slow', ms: 350, times: 8 })
+    proxy.injectFault({ verb: 'update', is: 'slow', ms: 350, times: 8 })
     await Promise.all([lease.renew(), lease.renew()])
     await waitUntil('renewals', () => events.filter(({ type }) => type === 'renewed').length >= 5)
     expect(events.filter(({ type }) => type === 'lost' || type === 'renewal-failed')).toEqual([])
@@ -111,9 +111,9 @@ it.concurrent(
     proxy.heal()
 
     const naive = new NaiveElector(api, fresh(), 'naive', { onError: 'step down' })
-    await naive.turn()
-    proxy.fault({ verb: 'update', is: 'slow', ms: 350, times: 2 })
-    await Promise.all([naive.turn(), naive.turn()]) // an interval that does not wait
+    await naive.tryAcquireOrRenew()
+    proxy.injectFault({ verb: 'update', is: 'slow', ms: 350, times: 2 })
+    await Promise.all([naive.tryAcquireOrRenew(), naive.tryAcquireOrRenew()]) // an interval that does not wait
     expect(naive.losses).toBe(1) // against itself
   }),
 )
@@ -125,8 +125,8 @@ it.concurrent(
     const { client, api } = pod()
     const holder = await client().acquire(key)
     await holder.release()
-    proxy.fault({ verb: 'get', is: 'refuse', refusal: { code: 503 }, times: 10_000 })
-    proxy.fault({ verb: 'update', is: 'refuse', refusal: { code: 503 }, times: 10_000 })
+    proxy.injectFault({ verb: 'get', is: 'refuse', refusal: { code: 503 }, times: 10_000 })
+    proxy.injectFault({ verb: 'update', is: 'refuse', refusal: { code: 503 }, times: 10_000 })
     const from = proxy.requests.length
     const waits = Array.from({ length: 5 }, () =>
       pod()
@@ -139,7 +139,7 @@ it.concurrent(
 
     const before = proxy.requests.length
     const naive = new NaiveElector(api, key, 'naive')
-    for (let turn = 0; turn < 20; turn++) await naive.turn()
+    for (let turn = 0; turn < 20; turn++) await naive.tryAcquireOrRenew()
     expect(proxy.requests.length - before).toBeGreaterThanOrEqual(20) // as often as it is called, without backoff
   }),
 )
@@ -150,7 +150,7 @@ it.concurrent(
     const key = fresh()
     const [first, second] = [pod(), pod()]
     const lease = await first.client().acquire(key)
-    const cached = await namespace.lease(key)
+    const cached = await namespace.readLease(key)
     proxy.staleLease = cached
     await lease.release()
     const next = await second.client().acquire(key)
@@ -168,7 +168,7 @@ it.concurrent(
   'a leader whose calls all fail stops before another starts, and follows when it is healed',
   on(async ({ proxy, pod, namespace }) => {
     const key = fresh()
-    const [first, second] = [pod(await namespace.account()), pod()]
+    const [first, second] = [pod(await namespace.createAccount()), pod()]
     const lease = await first.client({ ttlMs: 4_000 }).acquire(key)
     const order: string[] = []
     lease.signal.addEventListener('abort', () => order.push('first stopped'))
@@ -183,11 +183,11 @@ it.concurrent(
 
     const other = fresh()
     const naive = new NaiveElector(first.api, other, 'naive', { ttlMs: 1_000 })
-    await naive.turn()
+    await naive.tryAcquireOrRenew()
     proxy.revokedTokens.add(first.token)
     const taken = await second.client().acquire(other, { waitMs: 20_000 })
-    await naive.turn()
-    expect([naive.leads, taken.held]).toEqual([true, true]) // for ever
+    await naive.tryAcquireOrRenew()
+    expect([naive.isLeader, taken.held]).toEqual([true, true]) // for ever
   }),
 )
 
@@ -199,16 +199,16 @@ it.concurrent(
     // The pause that the 429 asks for exceeds the timeout, so one renewal fails.
     const lease = await client({ renewEveryMs: 500, callTimeoutMs: 3_000 }).acquire(key)
     const naive = new NaiveElector(api, fresh(), 'naive', { onError: 'step down' })
-    await naive.turn()
+    await naive.tryAcquireOrRenew()
 
-    proxy.fault({ verb: 'update', is: 'refuse', refusal: { code: 503 }, times: 4 })
-    proxy.fault({
+    proxy.injectFault({ verb: 'update', is: 'refuse', refusal: { code: 503 }, times: 4 })
+    proxy.injectFault({
       verb: 'update',
       is: 'refuse',
       refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 3 },
       times: 1,
     })
-    proxy.fault({ verb: 'update', is: 'applied', times: 1 })
+    proxy.injectFault({ verb: 'update', is: 'applied', times: 1 })
     await waitUntil('all of it has been said', () => events.some(({ type }) => type === 'renewal-failed'))
     const failed = events.length
     await waitUntil('it is renewed', () => events.slice(failed).some(({ type }) => type === 'renewed'))
@@ -218,10 +218,10 @@ it.concurrent(
     expect([lease.held, events.filter(({ type }) => type === 'lost')]).toEqual([true, []])
     await lease.release()
 
-    expect(naive.leads).toBe(true)
-    proxy.fault({ verb: 'update', is: 'refuse', refusal: { code: 503 } })
-    await naive.turn()
-    expect(naive.leads).toBe(false)
+    expect(naive.isLeader).toBe(true)
+    proxy.injectFault({ verb: 'update', is: 'refuse', refusal: { code: 503 } })
+    await naive.tryAcquireOrRenew()
+    expect(naive.isLeader).toBe(false)
   }),
 )
 
@@ -231,18 +231,18 @@ it.concurrent(
     const key = fresh()
     const { client, api } = pod()
     const lease = await client().acquire(key)
-    proxy.fault({ verb: 'update', is: 'applied' })
+    proxy.injectFault({ verb: 'update', is: 'applied' })
     await lease.renew()
-    proxy.fault({ verb: 'update', is: 'late' })
+    proxy.injectFault({ verb: 'update', is: 'late' })
     await lease.renew()
-    await expect(proxy.late.shift()?.()).rejects.toThrow(/has been modified/)
+    await expect(proxy.delayedRequests.shift()?.()).rejects.toThrow(/has been modified/)
     expect(lease.held).toBe(true)
     await lease.release()
 
     const naive = new NaiveElector(api, fresh(), 'naive', { onError: 'step down' })
-    await naive.turn()
-    proxy.fault({ verb: 'update', is: 'applied' })
-    expect(await naive.turn()).toBe(false) // although the Lease names it
+    await naive.tryAcquireOrRenew()
+    proxy.injectFault({ verb: 'update', is: 'applied' })
+    expect(await naive.tryAcquireOrRenew()).toBe(false) // although the Lease names it
   }),
 )
 
@@ -270,7 +270,7 @@ it.concurrent.each(PERMANENT)(
       const lease = await client().acquire(key)
       await lease.release()
       for (const verb of ['get', 'update'] as const) {
-        proxy.fault({ verb, is: 'refuse', refusal: { code, reason }, times: 1_000 })
+        proxy.injectFault({ verb, is: 'refuse', refusal: { code, reason }, times: 1_000 })
         await expect(pod().client().acquire(key, { waitMs: Number.POSITIVE_INFINITY })).rejects.toMatchObject({
           code: 'STORE_ERROR',
           permanent: true,
@@ -278,11 +278,11 @@ it.concurrent.each(PERMANENT)(
         })
         proxy.heal()
       }
-      proxy.fault({ verb: 'create', is: 'refuse', refusal: { code, reason }, times: 1_000 })
+      proxy.injectFault({ verb: 'create', is: 'refuse', refusal: { code, reason }, times: 1_000 })
       await expect(pod().client().acquire(fresh(), { waitMs: Number.POSITIVE_INFINITY })).rejects.toThrow(says)
 
       const naive = new NaiveElector(api, fresh(), 'naive')
-      for (let turn = 0; turn < 5; turn++) expect(await naive.turn()).toBe(false)
+      for (let turn = 0; turn < 5; turn++) expect(await naive.tryAcquireOrRenew()).toBe(false)
       expect(naive.errors).toBe(5) // all unreported
     })(),
 )
@@ -301,7 +301,7 @@ it.concurrent(
       ['update', 409, 'Conflict'],
       ['get', 410, 'Expired'],
     ] as const) {
-      proxy.fault({ verb, is: 'refuse', refusal: { code, reason }, times: 2 })
+      proxy.injectFault({ verb, is: 'refuse', refusal: { code, reason }, times: 2 })
       const lease = await client().acquire(fresh(), { waitMs: 20_000 })
       await lease.release()
     }
@@ -312,7 +312,7 @@ it.concurrent(
   'in the middle of leading it is a failed renewal, reported at once, and over when the right is back',
   on(async ({ namespace, pod }) => {
     const key = fresh()
-    const account = await namespace.account()
+    const account = await namespace.createAccount()
     const { client, events } = pod(account)
     const lease = await client({ renewEveryMs: 500, callTimeoutMs: PATIENT_MS }).acquire(key)
     await account.allow(['get'])
@@ -345,7 +345,7 @@ it.concurrent(
       /unless renewed, as far as this process has seen/,
     )
     expect(lease.held).toBe(true)
-    expect(await new NaiveElector(api, key, 'naive').turn()).toBe(true) // two holders
+    expect(await new NaiveElector(api, key, 'naive').tryAcquireOrRenew()).toBe(true) // two holders
   }),
 )
 

@@ -1,13 +1,13 @@
 // The Kubernetes store under the whole suite, through the service account that is mounted into a pod.
 import { afterAll } from 'vitest'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
-import { kubernetesConformance } from '../conformance.js'
-import { type Mounted, mount } from '../harness.js'
+import { defineConformanceTests } from '../conformance.js'
+import { type MountedServiceAccount, mountServiceAccount } from '../harness.js'
 
-const pods: Mounted[] = []
+const pods: MountedServiceAccount[] = []
 
-kubernetesConformance('kubernetes by the mount of a pod', (server, namespace) => {
-  const pod = mount(server, namespace)
+defineConformanceTests('kubernetes by the mount of a pod', (server, namespace) => {
+  const pod = mountServiceAccount(server, namespace)
   pods.push(pod)
   return () => kubernetesStore(pod.api, { namespace: namespace.name })
 })

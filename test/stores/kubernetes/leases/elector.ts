@@ -1,7 +1,7 @@
 // An elector that decides as client-go's, driven by hand: what shares a Lease with Holdfast in clusters. Written after
 // `tryAcquireOrRenew` and `release` of tools/leaderelection/leaderelection.go, and `LeaseLock` of
 // tools/leaderelection/resourcelock/leaselock.go, in kubernetes/client-go. Its rules changed with these versions, and
-// `CLIENT_GO_VERSIONS` has one of each kind:
+// `CLIENT_GO` has one of each kind:
 //   0.17  compares the record as JSON, in which times are whole seconds (metav1.Time); before that every digit
 //   0.27  waits for the `leaseDurationSeconds` that stand in the Lease; before that for its own duration
 //   0.30  renews over what it wrote last, without reading it first

@@ -4,11 +4,11 @@ import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
-import { ROUND_TRIP_MS, virtualApi } from '../virtual.js'
+import { createVirtualApi, ROUND_TRIP_MS } from '../virtual-api.js'
 
 /** Clients of one API server. */
 function world() {
-  const { clock, api } = virtualApi()
+  const { clock, api } = createVirtualApi()
   let clients = 0
   const open = (ttlMs: number) => {
     const random = seededRandom(++clients)

@@ -2,10 +2,10 @@
 import { expect, it } from 'vitest'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { parseLease, parseLeaseKey } from '../../../../src/stores/kubernetes/leases/lease.js'
-import { virtualApi } from '../virtual.js'
+import { createVirtualApi } from '../virtual-api.js'
 
 it.each(['a_b', '100%', '%5F_%25'])('another process reads the claim %s and its holder unchanged', async (claim) => {
-  const { clock, api } = virtualApi()
+  const { clock, api } = createVirtualApi()
   const open = () => kubernetesStore(api, { namespace: 'default', clock })
   await clock.advanceUntil(open().acquire({ key: 'k', claim, holder: 'pod_1', ttlMs: 60_000 }))
   expect(await clock.advanceUntil(open().inspect('k'))).toMatchObject({ claim, holder: 'pod_1' })

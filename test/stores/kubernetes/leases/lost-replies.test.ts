@@ -8,17 +8,17 @@ import { KubernetesServer } from '../../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
 import { type Fault, KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { clientOf } from '../client-node.js'
+import { createOfficialClient } from '../client-node.js'
 
 let server: KubernetesServer
 let proxy: KubernetesProxy
 let jobs: KubernetesNamespace
-let client: ReturnType<typeof clientOf>
+let client: ReturnType<typeof createOfficialClient>
 beforeAll(async () => {
   server = await KubernetesServer.start()
   proxy = await KubernetesProxy.start(server)
   jobs = await server.namespace()
-  client = clientOf(proxy, jobs.token)
+  client = createOfficialClient(proxy, jobs.token)
   // The first grant of a new name takes its time: of all at once.
   pool.push(...(await Promise.all(Array.from({ length: 40 }, make))))
 })
@@ -31,7 +31,7 @@ const open = (clock?: VirtualClock): LeaseStore =>
   kubernetesStore(client.api, { namespace: jobs.name, ...(clock === undefined ? {} : { clock }) })
 
 let keys = 0
-const versionOf = async (key: string) => (await jobs.lease(key))?.metadata?.resourceVersion
+const versionOf = async (key: string) => (await jobs.readLease(key))?.metadata?.resourceVersion
 
 /** A Lease that one claim holds, and the next waits for. */
 async function make() {
@@ -116,15 +116,15 @@ function expectResult(reported: unknown, expected: object | undefined) {
 describe.each(Object.entries(VERBS))('%s', (_, { verb, ask, reported, stands }) => {
   it.each(['applied', 'late', 'lost'] as const)('%s: has its effect once, and is reported', async (is) => {
     const at = held()
-    proxy.fault({ verb, is })
+    proxy.injectFault({ verb, is })
     const first = await ask(open(), at).catch((error: unknown) => error)
     // What only reads is not asked again by the store: the client does that.
     if (verb === 'get' && first instanceof Error) {
       expect(first).toMatchObject({ code: 'STORE_ERROR' })
       expectResult(await ask(open(), at), reported(at))
     } else expectResult(first, reported(at))
-    expect(proxy.late).toHaveLength(is === 'late' ? 1 : 0) // the fault was met
-    for (const late of proxy.late.splice(0))
+    expect(proxy.delayedRequests).toHaveLength(is === 'late' ? 1 : 0) // the fault was met
+    for (const late of proxy.delayedRequests.splice(0))
       if (verb !== 'get') await expect(late()).rejects.toThrow(/has been modified/)
     expect(await at.far.inspect(at.key)).toMatchObject(stands(at))
     proxy.heal()
@@ -135,7 +135,7 @@ describe.each(Object.entries(VERBS))('%s', (_, { verb, ask, reported, stands }) 
     const clock = new VirtualClock()
     const store = open(clock)
     const asked = proxy.requests.length
-    proxy.fault({ verb, is: 'hang' })
+    proxy.injectFault({ verb, is: 'hang' })
     const outcome = ask(store, at, 2_000).catch((error: unknown) => error)
     await waitUntil('it is done', async () =>
       verb === 'get' ? proxy.requests.slice(asked).includes(`get ${at.key}`) : (await versionOf(at.key)) !== at.version,
@@ -153,11 +153,14 @@ it('a creation whose response is lost is read back, and the Lease is created and
   for (const is of ['applied', 'late', 'lost'] as const) {
     const key = `lost-${++keys}`
     const mine = { key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 60_000 }
-    proxy.fault({ verb: 'create', is })
+    proxy.injectFault({ verb: 'create', is })
     expect(await open().acquire(mine)).toMatchObject({ is: 'granted' })
-    expect(proxy.late).toHaveLength(is === 'late' ? 1 : 0)
-    for (const late of proxy.late.splice(0)) await expect(late()).rejects.toThrow(/already exists/)
-    expect((await jobs.lease(key))?.spec).toMatchObject({ holderIdentity: `pod_${mine.claim}`, leaseTransitions: 1 })
+    expect(proxy.delayedRequests).toHaveLength(is === 'late' ? 1 : 0)
+    for (const late of proxy.delayedRequests.splice(0)) await expect(late()).rejects.toThrow(/already exists/)
+    expect((await jobs.readLease(key))?.spec).toMatchObject({
+      holderIdentity: `pod_${mine.claim}`,
+      leaseTransitions: 1,
+    })
     proxy.heal()
   }
 })
@@ -165,11 +168,11 @@ it('a creation whose response is lost is read back, and the Lease is created and
 it('a forced revocation whose response is lost frees the key, and the holder learns of it', async () => {
   for (const is of ['applied', 'late', 'lost'] as const) {
     const at = held()
-    proxy.fault({ verb: 'update', is })
+    proxy.injectFault({ verb: 'update', is })
     expect(await open().revoke(at.key, { force: true })).toMatchObject({ state: 'held', claim: at.mine.claim })
     expect(await open().revoke(at.key, { force: true })).toBeNull()
-    expect(proxy.late).toHaveLength(is === 'late' ? 1 : 0)
-    for (const late of proxy.late.splice(0)) await expect(late()).rejects.toThrow(/has been modified/)
+    expect(proxy.delayedRequests).toHaveLength(is === 'late' ? 1 : 0)
+    for (const late of proxy.delayedRequests.splice(0)) await expect(late()).rejects.toThrow(/has been modified/)
     expect(await at.far.inspect(at.key)).toMatchObject({ state: 'free', token: at.mine.token })
     expect(await at.far.renew([at.mine])).toMatchObject([{ is: 'lost', reason: 'revoked' }])
     proxy.heal()

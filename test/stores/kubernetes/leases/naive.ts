@@ -13,7 +13,7 @@ export interface NaiveOptions {
 
 export class NaiveElector {
   /** Whether it considers itself the leader. */
-  leads = false
+  isLeader = false
   errors = 0
   /** How often it gave up what it had. */
   losses = 0
@@ -31,18 +31,18 @@ export class NaiveElector {
   }
 
   /** Takes the lease or renews it. Never fails. */
-  async turn(): Promise<boolean> {
+  async tryAcquireOrRenew(): Promise<boolean> {
     try {
-      this.leads = await this.#try()
+      this.isLeader = await this.#try()
     } catch {
       this.errors++
       this.#cached = undefined
       if (this.#options.onError === 'step down') {
-        this.leads = false
+        this.isLeader = false
         this.losses++
       }
     }
-    return this.leads
+    return this.isLeader
   }
 
   async #try(): Promise<boolean> {

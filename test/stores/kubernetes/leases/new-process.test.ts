@@ -3,15 +3,15 @@ import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
-import { skewed, virtualApi } from '../virtual.js'
+import { createSkewedClock, createVirtualApi } from '../virtual-api.js'
 
 const HOUR_MS = 3_600_000
 
 function world() {
-  const { clock, api } = virtualApi()
+  const { clock, api } = createVirtualApi()
   let processes = 0
   const start = (aheadMs = 0, tellsTime = false) => {
-    const own = { clock: skewed(clock, { aheadMs }), random: seededRandom(++processes) }
+    const own = { clock: createSkewedClock(clock, { aheadMs }), random: seededRandom(++processes) }
     const seen = tellsTime ? { ...api, serverTimeMs: clock.wallMs() } : api
     return createLeases({ store: kubernetesStore(seen, { namespace: 'default', ...own }), ...own, onEvent() {} })
   }

@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { type KubernetesWatch, kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
-import { virtualApi } from '../virtual.js'
+import { createVirtualApi } from '../virtual-api.js'
 
 /** An open watch without events, as from a server that is shutting down. */
 const silent: KubernetesWatch = { watch: async () => ({ abort: () => {} }) }
@@ -15,7 +15,7 @@ const forbidden: KubernetesWatch = {
 
 /** One client holds the lease, and another waits for it. */
 async function waitingWith(watch: KubernetesWatch) {
-  const { clock, api, requests } = virtualApi()
+  const { clock, api, requests } = createVirtualApi()
   const open = (seed: number) => {
     const random = seededRandom(seed)
     return createLeases({ store: kubernetesStore(api, { namespace: 'default', watch, clock, random }), clock, random })

@@ -19,19 +19,19 @@ import { KubernetesServer } from '../../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../../servers/kubernetes-namespace.js'
 import { KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { clientOf } from '../client-node.js'
+import { createOfficialClient } from '../client-node.js'
 import { Elector } from './elector.js'
 
 const namespace = 'jobs'
 let server: KubernetesServer
 let proxy: KubernetesProxy
 let jobs: KubernetesNamespace
-let client: ReturnType<typeof clientOf>
+let client: ReturnType<typeof createOfficialClient>
 beforeAll(async () => {
   server = await KubernetesServer.start()
   proxy = await KubernetesProxy.start(server)
   jobs = await server.namespace(namespace)
-  client = clientOf(proxy, jobs.token)
+  client = createOfficialClient(proxy, jobs.token)
 })
 afterAll(async () => {
   await proxy?.stop()
@@ -47,7 +47,7 @@ const ask = (key: string, ttlMs = 60_000) => {
   const claim = systemRandom.claim()
   return { key, claim, holder: 'pod', ttlMs }
 }
-const leaseAt = (key: string) => jobs.lease(toLeaseName(key))
+const leaseAt = (key: string) => jobs.readLease(toLeaseName(key))
 
 /** Expects a permanent error that ends an unlimited wait. */
 async function expectPermanentError(store: LeaseStore, key: string, message: RegExp) {
@@ -312,14 +312,14 @@ describe('answers of the API server', () => {
   it('a write that timed out is read back and granted if applied; a late write is harmless', async () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
-    proxy.fault({ verb: 'create', is: 'applied' })
+    proxy.injectFault({ verb: 'create', is: 'applied' })
     expect(await store.acquire(mine)).toMatchObject({ is: 'granted' })
-    proxy.fault({ verb: 'update', is: 'applied' })
+    proxy.injectFault({ verb: 'update', is: 'applied' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    proxy.fault({ verb: 'update', is: 'late' })
+    proxy.injectFault({ verb: 'update', is: 'late' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    await expect(proxy.late.shift()?.()).rejects.toThrow(/has been modified/)
-    proxy.fault({ verb: 'update', is: 'lost' })
+    await expect(proxy.delayedRequests.shift()?.()).rejects.toThrow(/has been modified/)
+    proxy.injectFault({ verb: 'update', is: 'lost' })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
     expect((await leaseAt(key))?.spec).toMatchObject({ leaseTransitions: 1 })
   })
@@ -328,7 +328,7 @@ describe('answers of the API server', () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
     await store.acquire(mine)
-    proxy.fault({ verb: 'update', is: 'hang' })
+    proxy.injectFault({ verb: 'update', is: 'hang' })
     await expect(store.renew([mine], { timeoutMs: 300 })).rejects.toMatchObject({ outcome: 'unknown' })
     proxy.heal() // A slow request may have been given up before it reached the fault.
   })
@@ -338,9 +338,9 @@ describe('answers of the API server', () => {
     const mine = ask(key)
     await store.acquire(mine)
     const refusal = { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 }
-    proxy.fault({ verb: 'update', is: 'refuse', refusal })
+    proxy.injectFault({ verb: 'update', is: 'refuse', refusal })
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    proxy.fault({ verb: 'update', is: 'refuse', refusal: { ...refusal, retryAfterSeconds: 30 } })
+    proxy.injectFault({ verb: 'update', is: 'refuse', refusal: { ...refusal, retryAfterSeconds: 30 } })
     await expect(store.renew([mine], { timeoutMs: 20_000 })).rejects.toThrow(/is busy: try again later/)
   })
 
@@ -350,23 +350,23 @@ describe('answers of the API server', () => {
   })
 
   it('a missing right is named, with the Role that is needed', async () => {
-    const reader = await jobs.account(['get'])
-    const store = kubernetesStore(clientOf(server, reader.token).api, { namespace })
+    const reader = await jobs.createAccount(['get'])
+    const store = kubernetesStore(createOfficialClient(server, reader.token).api, { namespace })
     const error = await store.acquire(ask(name())).catch((thrown) => thrown)
     expect(error).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     expect(error.message).toContain('the permission to create leases is missing')
     expect(error.message).toContain(kubernetesRole({ namespace }))
-    await expect(kubernetesStore(clientOf(server, 'bad').api, { namespace }).inspect('a')).rejects.toThrow(
+    await expect(kubernetesStore(createOfficialClient(server, 'bad').api, { namespace }).inspect('a')).rejects.toThrow(
       /rejected the credentials/,
     )
     await expect(
-      kubernetesStore(clientOf(server, server.adminToken).api, { namespace: 'nowhere' }).acquire(ask('a')),
+      kubernetesStore(createOfficialClient(server, server.adminToken).api, { namespace: 'nowhere' }).acquire(ask('a')),
     ).rejects.toThrow(/the namespace does not exist/)
   })
 
   /** Waits until a rule of the cluster refuses new Leases in a namespace, and returns the store's error. */
   function refusalIn({ name: namespace, token }: KubernetesNamespace): Promise<Error> {
-    const store = kubernetesStore(clientOf(server, token).api, { namespace })
+    const store = kubernetesStore(createOfficialClient(server, token).api, { namespace })
     // A withdrawal creates the Lease, without the second that a first grant takes.
     return waitUntil('the rule applies', () => store.withdraw(name(), 'claim').catch((error) => error))
   }
@@ -411,7 +411,7 @@ describe('answers of the API server', () => {
     'leases.coordination.k8s.io "a" is forbidden: exceeded quota: q, requested: count/leases.coordination.k8s.io=1',
     'admission webhook "w" denied the request: no leases here',
   ])('what a quota or an admission rule forbids is no missing right: %s', async (message) => {
-    proxy.fault({ verb: 'create', is: 'refuse', refusal: { code: 403, reason: 'Forbidden', message } })
+    proxy.injectFault({ verb: 'create', is: 'refuse', refusal: { code: 403, reason: 'Forbidden', message } })
     const error = await open()
       .acquire(ask(name()))
       .catch((thrown) => thrown)
@@ -430,7 +430,7 @@ describe('answers of the API server', () => {
     const [key, store] = [name(), open()]
     const mine = ask(key)
     await store.acquire(mine)
-    proxy.fault({ verb: 'update', is: 'refuse', times: 50, refusal: { code } })
+    proxy.injectFault({ verb: 'update', is: 'refuse', times: 50, refusal: { code } })
     await expect(store.renew([mine])).rejects.toMatchObject({ code: 'STORE_ERROR', outcome })
     proxy.heal()
   })
@@ -475,11 +475,11 @@ describe('the watch', () => {
   it('a half-open watch is replaced at its deadline', async () => {
     const watching = await watched()
     const from = proxy.requests.length
-    proxy.silent = true
+    proxy.dropsWatchEvents = true
     await jobs.createLease({ metadata: { name: watching.key } })
     await watching.clock.advance(254_000)
     expect([begun(from), proxy.watches]).toEqual([0, 1]) // a naive one waits for ever
-    proxy.silent = false
+    proxy.dropsWatchEvents = false
     await again(watching.clock, from)
     const before = watching.wakeUps
     await jobs.deleteLease(watching.key)
@@ -500,8 +500,8 @@ describe('the watch', () => {
   })
 
   it('a forbidden watch is reported with the Role, and the waiter polls', async () => {
-    const blind = await jobs.account(['get', 'create', 'update'])
-    const { api, watch } = clientOf(server, blind.token)
+    const blind = await jobs.createAccount(['get', 'create', 'update'])
+    const { api, watch } = createOfficialClient(server, blind.token)
     const reported: string[] = []
     const leases = createLeases({
       store: kubernetesStore(api, { namespace, watch }),

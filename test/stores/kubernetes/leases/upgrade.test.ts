@@ -6,10 +6,10 @@ import {
   kubernetesStore,
 } from '../../../../src/stores/kubernetes/index.js'
 import { LeaseObjects } from '../../../../src/testing/lease-objects.js'
-import { expectLeases, sampleOf } from '../../shared/versioned/upgrade.js'
+import { expectGoldenLeasesUsable, readGoldenSample } from '../../shared/versioned/upgrade.js'
 
 it('Leases that version 0.1.0 stored in Kubernetes are read back', async () => {
-  const { stored, expected } = sampleOf<KubernetesLease>('kubernetes')
+  const { stored, expected } = readGoldenSample<KubernetesLease>('kubernetes')
   // Tokens depend on the second of creation, which is the same for the whole sample.
   const objects = new LeaseObjects(() => Date.parse(String(stored[0]?.metadata?.creationTimestamp)))
   const items = stored.map((lease) => objects.create(lease))
@@ -19,5 +19,5 @@ it('Leases that version 0.1.0 stored in Kubernetes are read back', async () => {
     replaceNamespacedLease: async ({ name, body }) => objects.replace(name, body),
     listNamespacedLease: async () => ({ items }),
   }
-  await expectLeases(kubernetesStore(api, { namespace: 'jobs' }), expected)
+  await expectGoldenLeasesUsable(kubernetesStore(api, { namespace: 'jobs' }), expected)
 })

@@ -3,9 +3,9 @@ import { expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { memoryRecords } from '../../../../src/stores/memory/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
-import { runRecordCases } from '../../../idempotency/run-cases.js'
+import { defineRecordTests } from '../../../idempotency/run-cases.js'
 
-runRecordCases('memory', () => {
+defineRecordTests('memory', () => {
   const clock = new VirtualClock()
   const records = memoryRecords({ clock })
   return { records, other: records, unitMs: 80, passMs: (ms) => clock.advance(ms), close: () => records.close() }

@@ -2,7 +2,7 @@
 import { describe, it } from 'vitest'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
 import { runConformance, VirtualClock } from '../../../../src/testing/index.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 
 for (const localHandover of [false, true])
   runConformance({
@@ -14,6 +14,6 @@ for (const localHandover of [false, true])
       const store = memoryStore({ clock, localHandover })
       return { store, passMs: (ms) => clock.advance(ms), prune: () => store.prune({ olderThanMs: 0 }) }
     },
-    cases: ownConformance.filter((one) => !one.needs?.includes('open')),
+    cases: extendedConformance.filter((one) => !one.needs?.includes('open')),
     complete: true,
   })

@@ -1,17 +1,17 @@
 // The errors on useless connections name the client option that helps.
 import { expect, it } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
-import { Address } from '../../../servers/address.js'
-import { optionsOnPage } from '../../page-options.js'
-import { acquireOrThrow, failCommand, makeAcquireRequest, useMongodb } from '../harness.js'
+import { ServerProxy } from '../../../servers/address.js'
+import { readDocumentedOptions } from '../../page-options.js'
+import { acquireOrThrow, failCommand, makeAcquireRequest, mongodbFixtureForSuite } from '../harness.js'
 
-const h = useMongodb()
+const h = mongodbFixtureForSuite()
 
 async function errorInSilence(options: object): Promise<string> {
-  const address = await Address.of(h.server)
+  const address = await ServerProxy.start(h.server)
   h.defer(() => address.stop())
   const db = h.connect(options, `mongodb://127.0.0.1:${address.port}/test?directConnection=true`)
-  h.defer(() => address.closeSilent())
+  h.defer(() => address.closeHalfOpen())
   await db.command({ ping: 1 })
   address.silence()
   return mongodbStore(db)
@@ -23,7 +23,7 @@ it("a timeout names the options for the store's own client, unless the client ha
   expect(await errorInSilence({})).toMatch(
     /give the store its own client, with connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000. Keep these options off/,
   )
-  expect(await errorInSilence(optionsOnPage('mongodb', 'connect'))).toMatch(/did not respond.*is running$/)
+  expect(await errorInSilence(readDocumentedOptions('mongodb', 'connect'))).toMatch(/did not respond.*is running$/)
 })
 
 it.each([

@@ -6,8 +6,8 @@ import { createLeases, StaleTokenError } from '../../../../src/index.js'
 import { mongodbFence, mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { createAppWithPackages, requireOldClient, runCommand } from '../../older-clients.js'
-import { updateOneCases } from '../fence/update-one-cases.js'
+import { createAppWithPackages, requireOldClient, runCli } from '../../older-clients.js'
+import { defineUpdateOneTests } from '../fence/update-one-cases.js'
 
 const NEEDED = 'mongodb 6 or Mongoose 8'
 const grantOf = (token: number) => ({ key: 'prices', token, claim: `claim-${token}`, holder: 'test' })
@@ -68,7 +68,7 @@ describe.each([
 })
 
 describe('the forms of updateOne with Mongoose 8.0', () =>
-  updateOneCases(requireOldClient('mongoose'), () => server.url))
+  defineUpdateOneTests(requireOldClient('mongoose'), () => server.url))
 
 it.for([
   [6, '../../../clients/oldest/'],
@@ -100,6 +100,6 @@ it.for([
 
 it('with mongodb 5, doctor names the version that is needed', async () => {
   const application = createAppWithPackages({ mongodb: 'mongoose7/node_modules/mongodb' })
-  const { output } = await runCommand(application, 'doctor', '--json', '--store', server.url)
+  const { output } = await runCli(application, 'doctor', '--json', '--store', server.url)
   expect(output).toContain(NEEDED)
 })

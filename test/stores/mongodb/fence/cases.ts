@@ -7,9 +7,9 @@ import { StaleTokenError } from '../../../../src/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { failCommand, grantOf, type Harness, stringIdCollection, uniqueName } from '../harness.js'
+import { failCommand, type MongodbFixture, makeGrant, stringIdCollection, uniqueName } from '../harness.js'
 
-export function fenceCases(h: Harness): void {
+export function defineFenceTests(h: MongodbFixture): void {
   const registers = (db = h.db) => stringIdCollection(db, 'registers')
   const storedValue = async (_id: string) => (await registers().findOne({ _id }))?.value
   const set = (_id: string, value: string, session: ClientSession, db = h.db) =>
@@ -31,7 +31,7 @@ export function fenceCases(h: Harness): void {
   it('the first fenced transactions of a database all commit, although their collection is missing', async () => {
     const fence = mongodbFence(h.db, { collection: uniqueName() })
     await h.db.createCollection('registers')
-    await Promise.all(Array.from({ length: 6 }, () => fence.transaction(grantOf(uniqueName(), 1))))
+    await Promise.all(Array.from({ length: 6 }, () => fence.transaction(makeGrant(uniqueName(), 1))))
   })
 
   for (const [way, fenced] of Object.entries(WAYS)) {
@@ -39,29 +39,29 @@ export function fenceCases(h: Harness): void {
 
     it(`${way}: a lower token, and the same token of another claim, are rejected before the work`, async () => {
       const key = uniqueName()
-      await write(grantOf(key, 2), 'new')
+      await write(makeGrant(key, 2), 'new')
       // Each attempt reads another of the resource's documents.
-      for (let n = 0; n < 16; n++) await expect(write(grantOf(key, 1), 'old')).rejects.toThrow(StaleTokenError)
-      await expect(write({ ...grantOf(key, 2), claim: 'other' }, 'twin')).rejects.toMatchObject({ admitted: 2 })
+      for (let n = 0; n < 16; n++) await expect(write(makeGrant(key, 1), 'old')).rejects.toThrow(StaleTokenError)
+      await expect(write({ ...makeGrant(key, 2), claim: 'other' }, 'twin')).rejects.toMatchObject({ admitted: 2 })
       expect(await storedValue(key)).toBe('new')
     })
 
     it(`${way}: an error of the work rolls back its writes and the token`, async () => {
       const key = uniqueName()
-      const failing = fenced(grantOf(key, 3), (session) => set(key, 'x', session).then(() => Promise.reject('mine')))
+      const failing = fenced(makeGrant(key, 3), (session) => set(key, 'x', session).then(() => Promise.reject('mine')))
       await expect(failing).rejects.toBe('mine')
       expect(await storedValue(key)).toBe(undefined)
-      await write(grantOf(key, 2), 'second')
+      await write(makeGrant(key, 2), 'second')
     })
 
     it(`${way}: the next holder waits for an open transaction of the old one, and sees its write`, async () => {
       const key = uniqueName()
-      await write(grantOf(key, 1), 'first')
+      await write(makeGrant(key, 1), 'first')
       let next: Promise<unknown> | undefined
-      const conflicts = async () => (await h.server.admin({ serverStatus: 1 })).transactions.totalAborted
-      await fenced(grantOf(key, 1), async (session) => {
+      const conflicts = async () => (await h.server.adminCommand({ serverStatus: 1 })).transactions.totalAborted
+      await fenced(makeGrant(key, 1), async (session) => {
         const before = await conflicts()
-        next = fenced(grantOf(key, 2), (own) => registers().findOne({ _id: key }, { session: own }))
+        next = fenced(makeGrant(key, 2), (own) => registers().findOne({ _id: key }, { session: own }))
         await waitUntil('a conflict', async () => (await conflicts()) > before)
         await set(key, 'last write', session)
       })
@@ -71,11 +71,11 @@ export function fenceCases(h: Harness): void {
     it(`${way}: a new holder gets in while the transactions of the old one overlap without a gap`, async () => {
       const key = uniqueName()
       const old = mongodbFence(h.db)
-      await old.transaction(grantOf(key, 1))
+      await old.transaction(makeGrant(key, 1))
       // Each transaction stays open until the next one has been admitted or rejected.
       const chain = (entered: () => void): Promise<unknown> => {
         let next: Promise<unknown> | undefined
-        const own = old.transaction(grantOf(key, 1), async () => {
+        const own = old.transaction(makeGrant(key, 1), async () => {
           entered()
           await new Promise<void>((resolve) => {
             next = chain(resolve)
@@ -89,23 +89,23 @@ export function fenceCases(h: Harness): void {
       const started = deferred()
       const ended = chain(started.resolve)
       await started.promise
-      await write(grantOf(key, 2), 'new')
+      await write(makeGrant(key, 2), 'new')
       expect(await ended).toBeInstanceOf(StaleTokenError)
     })
 
     it(`${way}: several grants are admitted together or not at all, and a grant with a limit never`, async () => {
       const [a, b] = [uniqueName(), uniqueName()]
       const admit = (...grants: Grant[]) => fenced(grants, async () => {})
-      await Promise.all([admit(grantOf(a, 1), grantOf(b, 1)), admit(grantOf(b, 1), grantOf(a, 1))])
-      await admit(grantOf(b, 3))
-      await expect(admit(grantOf(a, 2), grantOf(b, 2))).rejects.toThrow(StaleTokenError)
-      await admit(grantOf(a, 1))
-      await expect(admit({ ...grantOf(a, 5), limit: 2 })).rejects.toThrow(/grant.limit/)
+      await Promise.all([admit(makeGrant(a, 1), makeGrant(b, 1)), admit(makeGrant(b, 1), makeGrant(a, 1))])
+      await admit(makeGrant(b, 3))
+      await expect(admit(makeGrant(a, 2), makeGrant(b, 2))).rejects.toThrow(StaleTokenError)
+      await admit(makeGrant(a, 1))
+      await expect(admit({ ...makeGrant(a, 5), limit: 2 })).rejects.toThrow(/grant.limit/)
     })
   }
 
   it('sixteen transactions of one holder are open at once, also if they are its first', async () => {
-    const [fence, grant] = [mongodbFence(h.db), grantOf(uniqueName(), 1)]
+    const [fence, grant] = [mongodbFence(h.db), makeGrant(uniqueName(), 1)]
     let open = 0
     const meet = () => {
       open++
@@ -117,13 +117,13 @@ export function fenceCases(h: Harness): void {
   it('the work runs once if it meets a write conflict, and once if the server has aborted its transaction', async () => {
     const [fence, key] = [mongodbFence(h.db), uniqueName()]
     let runs = 0
-    const conflicting = fence.transaction(grantOf(key, 1), async (session) => {
+    const conflicting = fence.transaction(makeGrant(key, 1), async (session) => {
       runs++
       await registers().insertOne({ _id: key, value: 'outside' })
       await set(key, 'inside', session)
     })
     await expect(conflicting).rejects.toMatchObject({ codeName: 'WriteConflict' })
-    const swallowing = fence.transaction(grantOf(key, 1), async (session) => {
+    const swallowing = fence.transaction(makeGrant(key, 1), async (session) => {
       runs++
       await registers()
         .insertOne({ _id: key }, { session })
@@ -142,7 +142,7 @@ export function fenceCases(h: Harness): void {
     }
     let isCommitted = true
     await mongodbFence(db)
-      .transaction(grantOf(key, 1), async (session) => {
+      .transaction(makeGrant(key, 1), async (session) => {
         for (const branch of [1, 2, 3]) outcomes.push(writeOn(session, branch).catch((error) => error))
         if (ending === 'throws') throw new Error('another branch has failed')
       })
@@ -155,7 +155,7 @@ export function fenceCases(h: Harness): void {
   })
 
   it('work that ends the transaction itself is reported', async () => {
-    const ending = mongodbFence(h.db).transaction(grantOf(uniqueName(), 1), (session) => session.abortTransaction())
+    const ending = mongodbFence(h.db).transaction(makeGrant(uniqueName(), 1), (session) => session.abortTransaction())
     await expect(ending).rejects.toThrow('ended the fenced transaction itself')
   })
 
@@ -164,7 +164,7 @@ export function fenceCases(h: Harness): void {
     const failCommands = ['commitTransaction']
     let runs = 0
     const committing = mongodbFence(h.connect({ appName, maxAdaptiveRetries: 0 })).transaction(
-      grantOf(uniqueName(), 1),
+      makeGrant(uniqueName(), 1),
       async () => {
         h.defer(await failCommand(h.server, { times: 2 }, { appName, failCommands, closeConnection: true }))
         return ++runs
@@ -180,9 +180,9 @@ export function fenceCases(h: Harness): void {
       failCommand(h.server, { times }, { appName, failCommands: [command], closeConnection: true })
     let runs = 0
     h.defer(await lose('findAndModify', 1))
-    expect(await fence.transaction(grantOf(uniqueName(), 1), () => ++runs)).toBe(1)
+    expect(await fence.transaction(makeGrant(uniqueName(), 1), () => ++runs)).toBe(1)
     await lose('commitTransaction', 5)
-    expect(await fence.transaction(grantOf(uniqueName(), 1), () => ++runs)).toBe(2)
+    expect(await fence.transaction(makeGrant(uniqueName(), 1), () => ++runs)).toBe(2)
   })
 
   it('a commit is repeated after a write concern timeout, and a late write stays out', async () => {
@@ -193,7 +193,7 @@ export function fenceCases(h: Harness): void {
       await failCommand(h.server, { times: 2 }, { appName, failCommands: ['commitTransaction'], writeConcernError }),
     )
     let late: Promise<unknown> | undefined
-    await mongodbFence(db).transaction(grantOf(key, 1), async (session) => {
+    await mongodbFence(db).transaction(makeGrant(key, 1), async (session) => {
       await set(key, 'in time', session, db)
       let commits = 0
       db.client.on('commandStarted', ({ commandName }) => {
@@ -213,14 +213,14 @@ export function fenceCases(h: Harness): void {
         runs++
         return waitUntil('three open transactions', () => runs === 3)
       }
-      await Promise.all(['a', 'b', 'c'].map((key) => fence.transaction(grantOf(key, 1), meet)))
+      await Promise.all(['a', 'b', 'c'].map((key) => fence.transaction(makeGrant(key, 1), meet)))
       expect(runs).toBe(3)
       await db.dropDatabase()
     }
   })
 
   it('admit rejects a session without a transaction, a session of another client, and what is no session', async () => {
-    const [fence, grant] = [mongodbFence(h.db), grantOf(uniqueName(), 1)]
+    const [fence, grant] = [mongodbFence(h.db), makeGrant(uniqueName(), 1)]
     await h.db.client.withSession(async (session) => {
       await expect(fence.admit(session, grant)).rejects.toThrow('with an open transaction')
     })
@@ -232,8 +232,8 @@ export function fenceCases(h: Harness): void {
 
   it('admit stores the token under `resource`', async () => {
     const [fence, resource] = [mongodbFence(h.db), uniqueName()]
-    await inOwn((session) => fence.admit(session, grantOf(uniqueName(), 2), { resource }))
-    await expect(inOwn((session) => fence.admit(session, grantOf(uniqueName(), 1), { resource }))).rejects.toThrow(
+    await inOwn((session) => fence.admit(session, makeGrant(uniqueName(), 2), { resource }))
+    await expect(inOwn((session) => fence.admit(session, makeGrant(uniqueName(), 1), { resource }))).rejects.toThrow(
       resource,
     )
   })
@@ -241,19 +241,19 @@ export function fenceCases(h: Harness): void {
   it('a client with w: 0, secondary reads and wrapped numbers is fenced too', async () => {
     const db = h.connect({ w: 0, readPreference: 'secondary', promoteValues: false, promoteLongs: false })
     const [fence, key] = [mongodbFence(db), uniqueName()]
-    await fence.transaction(grantOf(key, 2 ** 52), (session) => set(key, 'new', session, db))
-    await fence.transaction(grantOf(key, 2 ** 52))
-    await expect(fence.transaction(grantOf(key, 2 ** 52 - 1))).rejects.toThrow(StaleTokenError)
+    await fence.transaction(makeGrant(key, 2 ** 52), (session) => set(key, 'new', session, db))
+    await fence.transaction(makeGrant(key, 2 ** 52))
+    await expect(fence.transaction(makeGrant(key, 2 ** 52 - 1))).rejects.toThrow(StaleTokenError)
     expect(await storedValue(key)).toBe('new')
   })
 
   it('with transactionAsyncLocalStorage, models join the transaction, and a late write of a model is rejected', async () => {
-    const { odm, connection, open } = h.mongoose({ transactionAsyncLocalStorage: true })
+    const { odm, connection, open } = h.createMongoose({ transactionAsyncLocalStorage: true })
     const fence = mongodbFence(connection)
     const Note = odm.model(uniqueName(), new Schema({ text: String, fence: Number }))
-    await Promise.all([open(), fence.transaction(grantOf(uniqueName(), 1)), Note.init()])
+    await Promise.all([open(), fence.transaction(makeGrant(uniqueName(), 1)), Note.init()])
     const { _id } = await Note.create({ text: 'first' })
-    const grant = grantOf(uniqueName(), 1)
+    const grant = makeGrant(uniqueName(), 1)
     const ended = deferred()
     let late: Promise<unknown> | undefined
     const failing = fence.transaction(grant, async () => {

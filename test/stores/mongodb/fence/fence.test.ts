@@ -10,13 +10,13 @@ import { runInTransaction } from '../../../../src/stores/mongodb/fence/transacti
 import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { failCommand, grantOf, stringIdCollection, uniqueName, useMongodb } from '../harness.js'
-import { fenceCases } from './cases.js'
-import { updateOneCases } from './update-one-cases.js'
+import { failCommand, makeGrant, mongodbFixtureForSuite, stringIdCollection, uniqueName } from '../harness.js'
+import { defineFenceTests } from './cases.js'
+import { defineUpdateOneTests } from './update-one-cases.js'
 
-const h = useMongodb()
+const h = mongodbFixtureForSuite()
 
-describe('fenced transactions', () => fenceCases(h))
+describe('fenced transactions', () => defineFenceTests(h))
 
 it('install creates the collection only if it is missing', async () => {
   const [db, collection] = [h.connect({ monitorCommands: true }), uniqueName()]
@@ -35,7 +35,7 @@ it('install rejects if the creation of the collection is denied', async () => {
 })
 
 it('a wait is not reported after it has ended with an admission', async () => {
-  const [appName, collection, grant] = [uniqueName(), uniqueName(), grantOf(uniqueName(), 1)]
+  const [appName, collection, grant] = [uniqueName(), uniqueName(), makeGrant(uniqueName(), 1)]
   const [db, clock, events] = [h.connect({ appName }), new VirtualClock(), [] as FenceEvent[]]
   await mongodbFence(db, { collection }).transaction(grant)
   const admissions = new FenceChecker(new MongodbDriver(db, collection, clock), {
@@ -57,15 +57,15 @@ it('a frozen holder is reported to both kinds of waiter, until the server ends i
   const key = uniqueName()
   const events: FenceEvent[] = []
   const fenceOf = () => mongodbFence(h.db, { onEvent: (event) => events.push(event) })
-  await fenceOf().transaction(grantOf(key, 1))
+  await fenceOf().transaction(makeGrant(key, 1))
   let waiters: Promise<unknown> | undefined
-  const frozen = mongodbFence(h.db).transaction(grantOf(key, 1), async (session) => {
+  const frozen = mongodbFence(h.db).transaction(makeGrant(key, 1), async (session) => {
     const [opening, joining] = [fenceOf(), fenceOf()]
-    const admit = (own: ClientSession) => own.withTransaction(() => joining.admit(own, grantOf(key, 2)))
-    waiters = Promise.all([opening.transaction(grantOf(key, 2)), h.db.client.withSession(admit)])
+    const admit = (own: ClientSession) => own.withTransaction(() => joining.admit(own, makeGrant(key, 2)))
+    waiters = Promise.all([opening.transaction(makeGrant(key, 2)), h.db.client.withSession(admit)])
     await waitUntil('both reports', () => events.length >= 2, 60_000)
     // The server's limit applies only to new transactions, so the test does what its reaper would do.
-    await h.server.admin({ killSessions: [session.id] })
+    await h.server.adminCommand({ killSessions: [session.id] })
     await waiters
   })
   await expect(frozen).rejects.toMatchObject({ outcome: 'none' })
@@ -76,14 +76,14 @@ it('a frozen holder is reported to both kinds of waiter, until the server ends i
 it("a new holder's waiting transactions use at most two connections", async () => {
   const [key, clock, db] = [uniqueName(), new VirtualClock(), h.connect({ monitorCommands: true })]
   const fence = mongodbFence(db, { [RESPONSE_CLOCK_OPTION]: clock, onEvent() {} } as object)
-  await fence.transaction(grantOf(key, 1))
+  await fence.transaction(makeGrant(key, 1))
   const seen = { inUse: 0, most: 0, checks: 0 }
   db.client.on('connectionCheckedOut', () => (seen.most = Math.max(seen.most, ++seen.inUse)))
   db.client.on('connectionCheckedIn', () => seen.inUse--)
   db.client.on('commandStarted', ({ commandName }) => commandName === 'findAndModify' && seen.checks++)
   let waiting: Promise<unknown>[] = []
-  await mongodbFence(h.db).transaction(grantOf(key, 1), async () => {
-    waiting = Array.from({ length: 10 }, () => fence.transaction(grantOf(key, 2)))
+  await mongodbFence(h.db).transaction(makeGrant(key, 1), async () => {
+    waiting = Array.from({ length: 10 }, () => fence.transaction(makeGrant(key, 2)))
     await clock.advance(30_000)
     await waitUntil('repeated checks', () => seen.checks >= 4, 60_000)
     expect(seen.most).toBeLessThanOrEqual(2)
@@ -122,15 +122,15 @@ it('a commit has an unknown outcome if the client is closed before it is repeate
 })
 
 it("the Db of a Mongoose connection is rejected, because models would write outside the fence's transaction", async () => {
-  const { connection, open } = h.mongoose()
+  const { connection, open } = h.createMongoose()
   await open()
   expect(() => mongodbFence(connection.db as never)).toThrow('pass mongoose.connection')
 })
 
-describe('the forms of updateOne', () => updateOneCases(new Mongoose(), () => h.server.url))
+describe('the forms of updateOne', () => defineUpdateOneTests(new Mongoose(), () => h.server.url))
 
 describe('updateOne', () => {
-  const [old, next] = [grantOf('prices', 2 ** 51), grantOf('prices', 2 ** 51 + 1)]
+  const [old, next] = [makeGrant('prices', 2 ** 51), makeGrant('prices', 2 ** 51 + 1)]
 
   it.each([{}, { w: 0, readPreference: 'secondary', promoteValues: false, ignoreUndefined: true }] as const)(
     'writes a document without the field, rejects a lower token, and says why nothing matched, with the options %o',
@@ -158,7 +158,7 @@ describe('updateOne', () => {
   it.each([Number, BigInt])(
     'fences a Mongoose model whose hidden field is a %o, under sanitizeFilter',
     async (type) => {
-      const { odm, connection, open } = h.mongoose({ sanitizeFilter: true, strictQuery: true })
+      const { odm, connection, open } = h.createMongoose({ sanitizeFilter: true, strictQuery: true })
       await open()
       const Price = odm.model(uniqueName(), new Schema({ cents: Number, token: { type, select: false } }))
       const { id } = await Price.create({ cents: 1 })
@@ -176,7 +176,7 @@ describe('updateOne', () => {
   it('joins a transaction through `session`', async () => {
     const [fence, prices] = [mongodbFence(h.db), stringIdCollection(h.db, uniqueName())]
     await prices.insertOne({ _id: 'a' })
-    const failing = fence.transaction(grantOf(uniqueName(), 1), async (session) => {
+    const failing = fence.transaction(makeGrant(uniqueName(), 1), async (session) => {
       await fence.updateOne(prices, next, { _id: 'a' }, { $set: { cents: 1 } }, { session })
       await fence.updateOne(prices, old, { _id: 'a' }, { $set: { cents: 2 } }, { session })
     })
@@ -185,7 +185,7 @@ describe('updateOne', () => {
   })
 
   it('rejects a model that would drop the token, an upsert, and a document instead of its model', async () => {
-    const { odm, connection } = h.mongoose()
+    const { odm, connection } = h.createMongoose()
     const fence = mongodbFence(connection)
     const modelOf = (fields: object) =>
       odm.model(uniqueName(), new Schema(fields, { autoCreate: false, autoIndex: false }))

@@ -6,17 +6,17 @@ import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import {
   definePruneTests,
   grantWithToken,
-  intercepting,
+  interceptMethod,
   OLD_TOKEN,
   OLDER_THAN_A_WEEK,
+  type PruneTarget,
   RECENT_TOKEN,
-  type Subject,
 } from '../../../fence/prune-cases.js'
-import { stringIdCollection, uniqueName, useMongodb } from '../harness.js'
+import { mongodbFixtureForSuite, stringIdCollection, uniqueName } from '../harness.js'
 
-const h = useMongodb()
+const h = mongodbFixtureForSuite()
 
-function open(collection = uniqueName()): Subject {
+function open(collection = uniqueName()): PruneTarget {
   const [fence, documents] = [mongodbFence(h.db, { collection }), stringIdCollection(h.db, collection)]
   return {
     write: (grant) => fence.transaction(grant),
@@ -24,7 +24,7 @@ function open(collection = uniqueName()): Subject {
       documents.insertMany(resources.flatMap(fenceDocumentIds).map((_id) => ({ _id, token, claim: 'a' }))),
     prune(options, before = () => {}) {
       const db = h.db.client.db(h.db.databaseName)
-      Object.assign(db, { collection: () => intercepting(documents, 'deleteMany', before) })
+      Object.assign(db, { collection: () => interceptMethod(documents, 'deleteMany', before) })
       return mongodbFence(db, { collection }).prune(options)
     },
     stored: async () => [...new Set((await documents.distinct('_id')).map((id) => id.replace(/^\d+ /, '')))],
@@ -46,7 +46,7 @@ it('if a new holder writes when prune has deleted half of the documents, all of 
 
 it('prune through Mongoose keeps each document with a recent announcement, until that is old too', async () => {
   const collection = uniqueName()
-  const { connection, open: connect } = h.mongoose()
+  const { connection, open: connect } = h.createMongoose()
   await connect()
   const [fence, documents] = [mongodbFence(connection, { collection }), stringIdCollection(h.db, collection)]
   await fence.transaction(grantWithToken('order', OLD_TOKEN))

@@ -3,26 +3,29 @@ import { expect, it, onTestFinished } from 'vitest'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { SOAK } from '../../../runner/soak.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
-import { grantOf } from '../harness.js'
+import { makeGrant } from '../harness.js'
 
 it.runIf(SOAK)('after a move, admit in withTransaction commits the work once', async () => {
-  const [router, first] = await MongodbServer.sharded()
-  const [second] = (await MongodbServer.replicaSet([{}], { name: 'second', args: ['--shardsvr'] })) as [MongodbServer]
+  const [router, first] = await MongodbServer.startSharded()
+  const [second] = (await MongodbServer.startReplicaSet([{}], { name: 'second', args: ['--shardsvr'] })) as [
+    MongodbServer,
+  ]
   const client = router.client()
   onTestFinished(async () => {
     await client.close()
     await Promise.all([router, first, second].map((server) => server.stop()))
   })
-  await router.admin({ addShard: `second/${second.host}`, name: 'second' })
-  await router.admin({ enableSharding: 'test', primaryShard: 'config' })
-  await router.admin({ shardCollection: 'test.invoices', key: { tenant: 1 } })
-  for (const tenant of [10, 20]) await router.admin({ split: 'test.invoices', middle: { tenant } })
+  await router.adminCommand({ addShard: `second/${second.host}`, name: 'second' })
+  await router.adminCommand({ enableSharding: 'test', primaryShard: 'config' })
+  await router.adminCommand({ shardCollection: 'test.invoices', key: { tenant: 1 } })
+  for (const tenant of [10, 20]) await router.adminCommand({ split: 'test.invoices', middle: { tenant } })
   const invoices = client.db().collection('invoices')
   const fence = mongodbFence(client.db())
-  const grant = grantOf('billing', 1)
+  const grant = makeGrant('billing', 1)
   await fence.install()
   await invoices.insertOne({ tenant: 1 })
-  const move = (tenant: number) => router.admin({ moveRange: 'test.invoices', min: { tenant }, toShard: 'second' })
+  const move = (tenant: number) =>
+    router.adminCommand({ moveRange: 'test.invoices', min: { tenant }, toShard: 'second' })
 
   await move(20)
   let runs = 0

@@ -3,9 +3,9 @@ import type { Mongoose, Query, SchemaOptions } from 'mongoose'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/index.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
-import { grantOf, uniqueName } from '../harness.js'
+import { makeGrant, uniqueName } from '../harness.js'
 
-const [older, newer] = [grantOf('orders', 2 ** 51), grantOf('orders', 2 ** 51 + 1)]
+const [older, newer] = [makeGrant('orders', 2 ** 51), makeGrant('orders', 2 ** 51 + 1)]
 const paid = () => ({ $set: { status: 'paid' } })
 /** A request body with the names that a spread document has. */
 const BODY = { $__: { strictMode: true }, _doc: { status: 'refunded', count: 9 } }
@@ -124,7 +124,7 @@ const FORMS_OF_MODELS: Record<string, Form> = {
   },
 }
 
-export function updateOneCases(odm: Mongoose, url: () => string): void {
+export function defineUpdateOneTests(odm: Mongoose, url: () => string): void {
   const { Schema } = odm
   const name = uniqueName()
   const connection = odm.createConnection()

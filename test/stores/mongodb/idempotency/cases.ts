@@ -2,17 +2,17 @@
 import type { ClientSession, Db } from 'mongodb'
 import { expect, it } from 'vitest'
 import { mongodbRecords } from '../../../../src/stores/mongodb/index.js'
-import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
-import { runRecordCases } from '../../../idempotency/run-cases.js'
-import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
+import { beginOrThrow, makeBeginRequest } from '../../../idempotency/record-cases.js'
+import { defineRecordTests } from '../../../idempotency/run-cases.js'
+import { defineOnceInTransactionTests } from '../../../idempotency/transaction-cases.js'
 import { realSleep } from '../../../servers/waiting.js'
-import { lenientClock } from '../../shared/sql/timing.js'
-import { type Harness, stringIdCollection, uniqueName } from '../harness.js'
+import { createLenientClock } from '../../shared/sql/timing.js'
+import { type MongodbFixture, stringIdCollection, uniqueName } from '../harness.js'
 
-export function recordsCases(h: Harness): void {
-  runRecordCases('mongodb', () => {
+export function defineRecordsTests(h: MongodbFixture): void {
+  defineRecordTests('mongodb', () => {
     const collection = uniqueName()
-    const open = () => mongodbRecords(h.db, { collection, clock: lenientClock() })
+    const open = () => mongodbRecords(h.db, { collection, clock: createLenientClock() })
     const [records, other] = [open(), open()]
     const close = async () => void (await Promise.all([records.close(), other.close()]))
     return { records, other, unitMs: 300_000, passMs: (ms) => age(h.db, collection, ms), close }
@@ -21,12 +21,12 @@ export function recordsCases(h: Harness): void {
   it("a run expires by the server's clock, although nothing is written meanwhile", async () => {
     const records = mongodbRecords(h.db, { collection: uniqueName() })
     h.defer(() => records.close())
-    await ran(records, makeBeginRequest({ ttlMs: 500 }))
+    await beginOrThrow(records, makeBeginRequest({ ttlMs: 500 }))
     await realSleep(1_000)
     expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
   })
 
-  runTransactionCases<ClientSession>('mongodb', async () => {
+  defineOnceInTransactionTests<ClientSession>('mongodb', async () => {
     const accounts = stringIdCollection(h.db, uniqueName())
     await accounts.insertOne({ _id: 'a', balance: 1000 })
     const records = mongodbRecords(h.db, { collection: uniqueName() })
@@ -34,9 +34,9 @@ export function recordsCases(h: Harness): void {
     return {
       records,
       transaction: (body) => h.db.client.withSession((session) => session.withTransaction(body)),
-      effect: async (session) => void (await accounts.updateOne({}, { $inc: { balance: -100 } }, { session })),
-      balance: async () => (await accounts.findOne())?.balance,
-      outside,
+      debit: async (session) => void (await accounts.updateOne({}, { $inc: { balance: -100 } }, { session })),
+      readBalance: async () => (await accounts.findOne())?.balance,
+      nonTransaction: outside,
       close: () => outside.endSession().then(() => records.close()),
     }
   })

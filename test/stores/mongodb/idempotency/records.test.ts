@@ -7,15 +7,15 @@ import {
   mongodbRecords,
   mongodbStore,
 } from '../../../../src/stores/mongodb/index.js'
-import { grantOf, makeAcquireRequest, uniqueName, useMongodb } from '../harness.js'
-import { recordsCases } from './cases.js'
+import { makeAcquireRequest, makeGrant, mongodbFixtureForSuite, uniqueName } from '../harness.js'
+import { defineRecordsTests } from './cases.js'
 
-const h = useMongodb()
+const h = mongodbFixtureForSuite()
 
-recordsCases(h)
+defineRecordsTests(h)
 
 it('twelve concurrent transactions of Mongoose with one key all get the result of one run', async () => {
-  const { connection, open } = h.mongoose()
+  const { connection, open } = h.createMongoose()
   await open()
   const collection = uniqueName()
   await h.db.collection(collection).createIndex({ keepMs: 1 })
@@ -31,7 +31,7 @@ it('twelve concurrent transactions of Mongoose with one key all get the result o
 
 it('the first record commits in a fenced transaction, although pruning runs before the commit', async () => {
   const records = mongodbRecords(h.db, { collection: uniqueName() })
-  await mongodbFence(h.db).transaction(grantOf(uniqueName(), 1), async (session) => {
+  await mongodbFence(h.db).transaction(makeGrant(uniqueName(), 1), async (session) => {
     await onceInTransaction(session, records, { key: 'k', fingerprint: 'f' }, () => 1)
     await records.prune()
   })
@@ -47,7 +47,7 @@ it('once creates the collection with its index, and no call builds the index bes
   expect(await h.db.collection(created).indexExists('keepMs_1')).toBe(true)
 
   const run = (key: string, work = async () => {}) =>
-    mongodbFence(h.db).transaction(grantOf(key, 1), (session) =>
+    mongodbFence(h.db).transaction(makeGrant(key, 1), (session) =>
       onceInTransaction(session, shared, { key, fingerprint: 'f' }, work),
     )
   await run(uniqueName())

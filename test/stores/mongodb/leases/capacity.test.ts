@@ -5,10 +5,10 @@ import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { SOAK } from '../../../runner/soak.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
 import { realSleep } from '../../../servers/waiting.js'
-import { useMongodb } from '../harness.js'
+import { mongodbFixtureForSuite } from '../harness.js'
 
 describe.runIf(SOAK)('on three members', () => {
-  const h = useMongodb(() => MongodbServer.replicaSet([{}, { priority: 0 }, { priority: 0 }]))
+  const h = mongodbFixtureForSuite(() => MongodbServer.startReplicaSet([{}, { priority: 0 }, { priority: 0 }]))
 
   it('one process keeps 1,000 leases with the default ttl', async () => {
     const leases = createLeases({ store: mongodbStore(h.connect()), onEvent() {} })

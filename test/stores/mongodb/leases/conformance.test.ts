@@ -1,5 +1,5 @@
 // The MongoDB store under the whole suite, on a replica set of one member.
-import { useMongodb } from '../harness.js'
-import { runMongodbConformance } from './conformance.js'
+import { mongodbFixtureForSuite } from '../harness.js'
+import { defineConformanceTests } from './conformance.js'
 
-runMongodbConformance('MongoDB, one member', useMongodb())
+defineConformanceTests('MongoDB, one member', mongodbFixtureForSuite())

@@ -3,22 +3,22 @@ import { beforeAll, describe } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import type { ConformanceCase } from '../../../../src/testing/index.js'
 import { realSleep } from '../../../servers/waiting.js'
-import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
-import { type Harness, SIDE_BY_SIDE } from '../harness.js'
+import { defineServerConformanceTests } from '../../../testing/conformance/on-server.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { MAX_CONCURRENCY, type MongodbFixture } from '../harness.js'
 
-export function runMongodbConformance(
+export function defineConformanceTests(
   name: string,
-  h: Harness,
-  cases: readonly ConformanceCase[] = ownConformance,
+  h: MongodbFixture,
+  cases: readonly ConformanceCase[] = extendedConformance,
 ): void {
   describe('mongodb', () => {
-    const collections = Array.from({ length: SIDE_BY_SIDE }, (_, n) => `case_${n}`)
+    const collections = Array.from({ length: MAX_CONCURRENCY }, (_, n) => `case_${n}`)
     beforeAll(async () => {
       // Creating the collection and its index would take time from the first cases.
       for (const collection of collections) await h.db.collection(collection).createIndex({ stamp: 1 })
     })
-    conformanceOnServer({
+    defineServerConformanceTests({
       name,
       cases,
       doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one ttl.

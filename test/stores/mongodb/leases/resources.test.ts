@@ -2,14 +2,14 @@
 import { it } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { expectBoundedResources } from '../../shared/resources.js'
-import { useMongodb } from '../harness.js'
+import { mongodbFixtureForSuite } from '../harness.js'
 
-const h = useMongodb()
+const h = mongodbFixtureForSuite()
 
 it('after many keys and waits, MongoDB holds few connections, cursors and sessions', async () => {
   await expectBoundedResources({
-    open: () => mongodbStore(h.connect()),
-    async count() {
+    createStore: () => mongodbStore(h.connect()),
+    async countResources() {
       const { connections, metrics, logicalSessionRecordCache } = await h.db.admin().serverStatus()
       return {
         connections: connections.current,

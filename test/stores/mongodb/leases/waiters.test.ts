@@ -5,9 +5,15 @@ import { systemClock } from '../../../../src/index.js'
 import { LEADER_CLAIM_SUFFIX } from '../../../../src/protocol/claims.js'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { acquireOrThrow, makeAcquireRequest, stringIdCollection, uniqueName, useMongodb } from '../harness.js'
+import {
+  acquireOrThrow,
+  makeAcquireRequest,
+  mongodbFixtureForSuite,
+  stringIdCollection,
+  uniqueName,
+} from '../harness.js'
 
-const h = useMongodb()
+const h = mongodbFixtureForSuite()
 
 /** Queues one claim for each of `length` locked keys, and waits until a poll has found no change. */
 async function queued(length: number) {

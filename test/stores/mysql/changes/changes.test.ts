@@ -4,7 +4,7 @@ import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { mysqlChanges } from '../../../../src/stores/mysql/index.js'
 import { openCache, range } from '../../../cache/helpers.js'
-import { LASTING } from '../../../cache/patterns/world.js'
+import { NO_EXPIRY } from '../../../cache/patterns/fixture.js'
 import { MysqlServer, waitUntil } from '../../../servers/mysql.js'
 
 let server: MysqlServer
@@ -30,7 +30,7 @@ async function following(pool = newPool()) {
   const cache = openCache()
   const load = async (id: number) =>
     ((await pool.query('SELECT n FROM items WHERE id = ?', [id]))[0] as ChangedRow)[0]?.n
-  const items = cache.namespace('items', { ...LASTING, load })
+  const items = cache.namespace('items', { ...NO_EXPIRY, load })
   await cache.follow(mysqlChanges(pool), { items: (row) => items.invalidate(row.id) })
   await items.getMany([1, 2, 3, 4])
   const until = (id: number, n?: number) => waitUntil(`item ${id} is ${n}`, async () => (await items.get(id)) === n)
@@ -82,7 +82,7 @@ it("a tag of the row's id invalidates every spelling of a key that MySQL takes f
   const cache = openCache()
   const load = async (name: string) =>
     ((await pool.query('SELECT * FROM people WHERE name = ?', [name]))[0] as ChangedRow[])[0]
-  const people = cache.namespace('people', { ...LASTING, load, tags: (row) => [`person:${row.id}`] })
+  const people = cache.namespace('people', { ...NO_EXPIRY, load, tags: (row) => [`person:${row.id}`] })
   await cache.follow(mysqlChanges(pool), { people: (row) => cache.invalidateTag(`person:${row.id}`) })
   const allAre = async (n: number) => (await people.getMany(['Ada', 'ADA', 'adá'])).every((row) => row?.n === n)
   expect(await allAre(0)).toBe(true)

@@ -5,9 +5,9 @@ import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { changeLogFinding } from '../../../../src/cli/stores/mysql/doctor-changes.js'
 import { type MysqlChangesOptions, mysqlChanges } from '../../../../src/stores/mysql/index.js'
-import { hurriedCache } from '../../../cache/follow/helpers.js'
-import { LASTING } from '../../../cache/patterns/world.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { openCacheWithRepairControl } from '../../../cache/follow/helpers.js'
+import { NO_EXPIRY } from '../../../cache/patterns/fixture.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { MysqlServer, waitUntil } from '../../../servers/mysql.js'
 
 let server: MysqlServer
@@ -39,9 +39,9 @@ const openLog = (pool: Pool, options: MysqlChangesOptions = {}, table = 'items')
   (mysqlChanges(pool, options) as ChangeSourceBackend).open([table])
 
 async function following(pool: Pool, options: MysqlChangesOptions = {}, table = 'items') {
-  const cache = hurriedCache()
+  const cache = openCacheWithRepairControl()
   const load = async () => (await select(pool, 'SELECT n FROM items'))[0]?.n
-  const items = cache.namespace('items', { ...LASTING, load })
+  const items = cache.namespace('items', { ...NO_EXPIRY, load })
   const rows: ChangedRow[] = []
   await cache.follow(mysqlChanges(pool, options), { [table]: (row) => rows.push(row) && items.invalidate(row.id) })
   await items.get(1)
@@ -60,9 +60,9 @@ it.each([
   await pool.query(migration)
   cache.skipToRepair()
   await until(1)
-  await waitUntil('the report', () => cache.types().includes('changes-lost'))
+  await waitUntil('the report', () => cache.eventTypes().includes('changes-lost'))
   await set(2)
-  expect(cache.types()).not.toContain('follow-failed')
+  expect(cache.eventTypes()).not.toContain('follow-failed')
 })
 
 it.each(['', 'ANSI'])(
@@ -143,7 +143,7 @@ it('a MySQL user with rights on the followed table alone writes to it, and canno
 it('a handler that reads a column of a type that triggers leave out is reported', async () => {
   const pool = await newDatabase()
   await pool.query('ALTER TABLE items ADD body MEDIUMTEXT')
-  const cache = hurriedCache()
+  const cache = openCacheWithRepairControl()
   await cache.follow(mysqlChanges(pool), { items: (row) => row.body.length })
   await pool.query("UPDATE items SET body = 'text'")
   expect(await waitUntil('the event', () => cache.events[0])).toMatchObject({
@@ -157,7 +157,7 @@ it('a record that is not JSON clears the cache, and the follower goes on', async
   const { cache, set } = await following(pool)
   await pool.query(`INSERT INTO holdfast_changes (at_us, record) VALUES (1, '["items", {"flag": }]')`)
   await set(1)
-  expect(cache.types()).toEqual(['changes-lost'])
+  expect(cache.eventTypes()).toEqual(['changes-lost'])
 })
 
 it('the next follower replaces triggers whose definer was dropped, and doctor names them', async () => {

@@ -3,16 +3,16 @@
 import { expect, it, onTestFinished } from 'vitest'
 import { toStoreError } from '../../../../src/stores/mysql/driver/failure.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { fullPool, loseLease, NO_RESPONSE } from '../../shared/lost-lease.js'
-import { adviceCases } from '../../shared/sql/advice.js'
+import { fullPoolWarning, loseLease, NO_RESPONSE_WARNING } from '../../shared/lost-lease.js'
+import { defineAdviceTests } from '../../shared/sql/advice-cases.js'
 import { MysqlFixture } from '../harness.js'
 
 const bench = MysqlFixture.forSuite()
 
-adviceCases('mysql', {
-  place: () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` }),
-  fence: (table) => mysqlFence({ table }),
-  store: mysqlStore,
+defineAdviceTests('mysql', {
+  ormOptions: () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` }),
+  createFence: (table) => mysqlFence({ table }),
+  createStore: mysqlStore,
 })
 
 it.each([
@@ -21,13 +21,13 @@ it.each([
 ] as const)(
   'a lease lost to a full pool with waitForConnections %s names the pool',
   async (waitForConnections, failsBy, outcome) => {
-    const pool = bench.pool({ connectionLimit: 1 })
-    const lost = await loseLease(bench.store({}, pool), failsBy, async () => {
+    const pool = bench.createPool({ connectionLimit: 1 })
+    const lost = await loseLease(bench.createStore({}, pool), failsBy, async () => {
       const taken = await pool.getConnection()
       onTestFinished(() => taken.release())
       Object.assign(pool.pool.config, { waitForConnections })
     })
-    expect(lost).toEqual({ outcome, warning: expect.stringMatching(fullPool('mysql2')) })
+    expect(lost).toEqual({ outcome, warning: expect.stringMatching(fullPoolWarning('mysql2')) })
   },
 )
 
@@ -38,10 +38,10 @@ it('the error of a Galera node without a majority advises another node', () => {
 })
 
 it('a lease lost to a slow server does not blame the pool', async () => {
-  const session = await bench.pool().getConnection()
+  const session = await bench.createPool().getConnection()
   onTestFinished(() => session.destroy())
-  const { warning } = await loseLease(bench.store({ table: 'slow' }), 'timeout', () =>
+  const { warning } = await loseLease(bench.createStore({ table: 'slow' }), 'timeout', () =>
     session.query('LOCK TABLES slow WRITE'),
   )
-  expect(warning).toContain(NO_RESPONSE)
+  expect(warning).toContain(NO_RESPONSE_WARNING)
 })

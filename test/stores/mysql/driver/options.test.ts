@@ -100,7 +100,7 @@ describe.each(pools)('%s', (name, driver, own) => {
   })
 })
 
-const ormOn = (own: PoolOptions) => new Kysely({ dialect: new MysqlDialect({ pool: bench.pool(own).pool }) })
+const ormOn = (own: PoolOptions) => new Kysely({ dialect: new MysqlDialect({ pool: bench.createPool(own).pool }) })
 
 // An ORM itself needs flat rows.
 it.each(Object.entries(casts).filter(([, own]) => !own.nestTables))(
@@ -129,17 +129,17 @@ it('a transaction replays an outcome whose hex digits would exceed max_allowed_p
 
 it("a pool's typeCast function converts the application's rows, and sees none of the store's", async () => {
   const typeCast = vi.fn((_: unknown, next: () => unknown) => `cast ${next()}`)
-  const pool = bench.pool({ typeCast })
-  await acquireOrThrow(bench.store({}, pool), uniqueName(), 'a')
+  const pool = bench.createPool({ typeCast })
+  await acquireOrThrow(bench.createStore({}, pool), uniqueName(), 'a')
   expect((await pool.query('SELECT 1 AS n'))[0]).toEqual([{ n: 'cast 1' }])
   expect(typeCast).toHaveBeenCalledOnce()
 })
 
 it('on a pool without a typeCast function, the statements of a lock have none either', async () => {
-  const pool = bench.pool({ connectionLimit: 1 })
+  const pool = bench.createPool({ connectionLimit: 1 })
   const only = await pool.getConnection()
   const execute = vi.spyOn(only.connection, 'execute')
   only.release()
-  await acquireOrThrow(bench.store({}, pool), uniqueName(), 'a')
+  await acquireOrThrow(bench.createStore({}, pool), uniqueName(), 'a')
   expect(execute.mock.lastCall?.[0]).toMatchObject({ typeCast: true })
 })

@@ -15,11 +15,11 @@ const twice = async (ask: () => Promise<unknown>) => {
 }
 
 it('a repeated operation never sends the same SELECT with the same parameters', async () => {
-  const pool = bench.pool()
+  const pool = bench.createPool()
   const records = mysqlRecords(pool)
   const fence = mysqlFence()
   await fence.install(pool)
-  const store = bench.store({}, pool)
+  const store = bench.createStore({}, pool)
   const grant = makeGrant('held', 'a', await acquireOrThrow(store, 'held', 'a'))
   const connection = await pool.getConnection()
   const transaction = async (work: () => Promise<unknown>) => {

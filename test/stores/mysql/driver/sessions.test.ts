@@ -17,7 +17,7 @@ async function isInTransaction(pool: Pool): Promise<boolean> {
 
 describe('the MySQL driver', () => {
   it('leaves no transaction open after a replay or a failed statement, on a session without autocommit', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
+    const pool = bench.createPool({ connectionLimit: 1 })
     const table = uniqueName('records')
     const records = mysqlRecords(pool, { table })
     await records.install()
@@ -39,8 +39,8 @@ describe('the MySQL driver', () => {
   })
 
   it('leaves no transaction open and no setting changed after a lock timeout in a procedure', async () => {
-    const [pool, table] = [bench.pool({ connectionLimit: 1 }), uniqueName('leases')]
-    const store = bench.store({ table }, pool)
+    const [pool, table] = [bench.createPool({ connectionLimit: 1 }), uniqueName('leases')]
+    const store = bench.createStore({ table }, pool)
     await acquireOrThrow(store, 'invoices', 'a')
     await store.release(makeGrant('invoices', 'a'))
     await acquireOrThrow(store, 'orders', 'a')
@@ -65,7 +65,7 @@ describe('the MySQL driver', () => {
 
   it('at READ COMMITTED, whileHeld does not delay the neighbouring keys', async () => {
     const table = uniqueName('leases')
-    const store = bench.store({ table })
+    const store = bench.createStore({ table })
     const grant = makeGrant('orders', 'a', await acquireOrThrow(store, 'orders', 'a'))
     const tx = await bench.sharedPool.getConnection()
     await tx.query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED')
@@ -77,7 +77,7 @@ describe('the MySQL driver', () => {
   })
 
   it('never commits a transaction that the application left open on a connection of the pool', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
+    const pool = bench.createPool({ connectionLimit: 1 })
     const records = mysqlRecords(pool, { table: uniqueName('records') })
     await records.install()
     await pool.query('CREATE TABLE abandoned (n INT)')
@@ -89,7 +89,7 @@ describe('the MySQL driver', () => {
   })
 
   it('stops waiting for a connection for the change log when the pool stays exhausted', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
+    const pool = bench.createPool({ connectionLimit: 1 })
     const taken = await pool.getConnection()
     const setTimer = systemClock.setTimer.bind(systemClock)
     const hurried = vi.spyOn(systemClock, 'setTimer').mockImplementation((_ms, fire) => setTimer(1, fire))

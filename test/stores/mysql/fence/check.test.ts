@@ -4,7 +4,7 @@ import { describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { type MysqlFenceConnection, mysqlFence } from '../../../../src/stores/mysql/index.js'
-import { intercepting } from '../../../fence/prune-cases.js'
+import { interceptMethod } from '../../../fence/prune-cases.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
 import { MysqlFixture, makeGrant, uniqueName } from '../harness.js'
 
@@ -59,7 +59,7 @@ describe('without contention', () => {
     ['a repeated token', grant(2), 5, 8],
     ['a new key', grant(3, 'other'), 6, 9],
   ])('admit and transaction send a fixed number of statements for %s', async (_, asked, byAdmit, byTransaction) => {
-    const pool = bench.pool({ connectionLimit: 1 })
+    const pool = bench.createPool({ connectionLimit: 1 })
     const sent = async (db: Pool | PoolConnection, work: () => Promise<unknown>) =>
       (await growthOf('Questions', db, work)) - 1 - LIMITING
     const { fence } = await scene()
@@ -71,7 +71,7 @@ describe('without contention', () => {
   })
 
   it('fence.transaction sets no marks, even if its function calls admit, and a later admit sets them', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
+    const pool = bench.createPool({ connectionLimit: 1 })
     const { fence } = await scene()
     const nested = () => fence.transaction(pool, grant(1), (tx) => fence.admit(tx, grant(1)))
     expect(await growthOf('Handler_delete', pool, nested)).toBe(0)
@@ -126,13 +126,13 @@ describe('without contention', () => {
 it('the first concurrent admit on a server does not fix the snapshot before the previous holder commits', async () => {
   const database = uniqueName('unknown')
   await bench.sharedPool.query(`CREATE DATABASE ${database}`)
-  const [pool, fence] = [bench.pool({ database }), mysqlFence({ concurrent: true })]
+  const [pool, fence] = [bench.createPool({ database }), mysqlFence({ concurrent: true })]
   await fence.install(pool)
   await pool.query('CREATE TABLE notes (id INT PRIMARY KEY)')
   const tx = await pool.getConnection()
   await tx.beginTransaction()
   const sent: string[] = []
-  const observed = intercepting(tx, 'query', async (sql) => {
+  const observed = interceptMethod(tx, 'query', async (sql) => {
     if (sent.at(-1)?.startsWith('SHOW VARIABLES')) await pool.query('INSERT INTO notes VALUES (1)')
     sent.push(String(sql))
   })
@@ -155,7 +155,7 @@ describe('a waiter', () => {
     const { fence } = await scene()
     await fence.admit(await begin(), grant(1))
     const probes: unknown[] = []
-    const tx = intercepting(await begin(), 'query', (sql) => String(sql).endsWith('NOWAIT') && probes.push(sql))
+    const tx = interceptMethod(await begin(), 'query', (sql) => String(sql).endsWith('NOWAIT') && probes.push(sql))
     await fence.admit(tx, grant(2))
     expect(probes.length).toBeGreaterThan(1)
     expect(new Set(probes).size).toBe(1)
@@ -189,7 +189,7 @@ describe('a waiter', () => {
   it('is admitted after the holder commits, whichever of its inspections the server rejects', async () => {
     const waitWithout = async (pattern: RegExp, isMarked: boolean) => {
       const { fence, table } = await scene()
-      const pool = bench.pool()
+      const pool = bench.createPool()
       const [holder, waiter] = [await pool.getConnection(), await pool.getConnection()]
       for (const tx of [holder, waiter]) await tx.beginTransaction()
       if (isMarked) await fence.admit(holder, grant(1))

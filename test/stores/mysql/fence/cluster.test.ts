@@ -14,7 +14,7 @@ import { SOAK } from '../../../runner/soak.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
 import { canStartCluster } from '../../../servers/mysql-cluster.js'
 import { loadOrms, type OrmName } from '../../shared/sql/opened-orm.js'
-import { ClusterFixture, type NodeIndex, rowsOf } from '../cluster-fixture.js'
+import { ClusterFixture, type NodeIndex, queryRows } from '../cluster-fixture.js'
 import { acquireOrThrow, expectRejection, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
 type Fenced = (grant: Grant, work?: (tx: MysqlFenceConnection) => Promise<unknown>) => Promise<unknown>
@@ -44,7 +44,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   const { cluster } = bench
 
   beforeAll(() =>
-    bench.run(
+    bench.runAndReplicate(
       fence.schema,
       'CREATE TABLE history (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(40), token BIGINT, seen INT, KEY (name))',
       'CREATE TABLE digits (n INT PRIMARY KEY)',
@@ -57,8 +57,8 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
 
   /** The other node needs a moment to apply this update, and applies later transactions only afterwards. */
   async function delayOtherNode(node: NodeIndex): Promise<void> {
-    await cluster.caughtUp()
-    await bench.pool(node).query('UPDATE batch SET n = n + 1')
+    await cluster.waitForReplication()
+    await bench.createPool(node).query('UPDATE batch SET n = n + 1')
   }
 
   /** Counts the rows of the resource, and adds one. Two such transactions write no common row, except the fence's. */
@@ -69,8 +69,10 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   }
 
   async function historyOf(key: string): Promise<{ tokens: number[]; seen: number[] }> {
-    await cluster.caughtUp()
-    const rows = await rowsOf(bench.pool(0), 'SELECT token, seen FROM history WHERE name = ? ORDER BY seen', [key])
+    await cluster.waitForReplication()
+    const rows = await queryRows(bench.createPool(0), 'SELECT token, seen FROM history WHERE name = ? ORDER BY seen', [
+      key,
+    ])
     return { tokens: rows.map(({ token }) => token), seen: rows.map(({ seen }) => seen) }
   }
 
@@ -79,7 +81,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   const admitting =
     (one: typeof fence) =>
     (node: NodeIndex): Fenced => {
-      const pool = bench.pool(node)
+      const pool = bench.createPool(node)
       return (grant, work) => inTransaction(pool, (tx) => one.admit(tx, grant).then(() => work?.(tx)))
     }
 
@@ -96,7 +98,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     }
 
   function transacting(node: NodeIndex): Fenced {
-    const pool = bench.pool(node)
+    const pool = bench.createPool(node)
     return (grant, work) => fence.transaction(pool, grant, work)
   }
 
@@ -128,12 +130,12 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
       }
       expect((await historyOf(grant.key)).seen).toEqual(upTo(8))
       const row = 'SELECT admissions FROM holdfast_fence WHERE resource = ?'
-      expect(await rowsOf(bench.pool(1), row, [grant.key])).toEqual([{ admissions: 8 }])
+      expect(await queryRows(bench.createPool(1), row, [grant.key])).toEqual([{ admissions: 8 }])
     })
 
     inSoak('under forced handovers between the nodes, each transaction sees all earlier ones', async () => {
       const [nodes, key] = [[await open(0), await open(1)], uniqueName()]
-      const store = mysqlStore(bench.pool(0))
+      const store = mysqlStore(bench.createPool(0))
       const holders: Promise<void>[] = []
       let isOver = false
       try {
@@ -175,7 +177,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     ['transaction', transacting],
     ['admit', admitting(concurrent)],
   ])('a nested %s of the same holder is rejected, also while another transaction waits', async (_, open) => {
-    const [pool, inner, grant] = [bench.pool(0), open(0), makeGrant(uniqueName(), 'a')]
+    const [pool, inner, grant] = [bench.createPool(0), open(0), makeGrant(uniqueName(), 'a')]
     await fence.transaction(pool, grant)
     let [isOpen, isWaitedFor] = [false, false]
     const outer = fence.transaction(pool, grant, async (tx) => {
@@ -192,7 +194,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   })
 
   it('inside a transaction, the holder may admit on its tx, use another resource, and start a later one', async () => {
-    const [pool, grant] = [bench.pool(0), makeGrant(uniqueName(), 'a')]
+    const [pool, grant] = [bench.createPool(0), makeGrant(uniqueName(), 'a')]
     let later: Promise<unknown> | undefined
     await fence.transaction(pool, grant, async (tx) => {
       await concurrent.admit(tx, grant)
@@ -205,7 +207,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   })
 
   inSoak('a nested admit inside an admit fails at the lock timeout', async () => {
-    const [pool, grant] = [bench.pool(0), makeGrant(uniqueName(), 'a')]
+    const [pool, grant] = [bench.createPool(0), makeGrant(uniqueName(), 'a')]
     const nested = admitting(concurrent)(0)(grant, () =>
       inTransaction(pool, (tx) => tx.query('SET innodb_lock_wait_timeout = 1').then(() => concurrent.admit(tx, grant))),
     )
@@ -213,17 +215,17 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   })
 
   it('a user with privileges on the fence table alone also writes its row in each transaction', async () => {
-    await bench.run('CREATE USER writer', 'GRANT SELECT, INSERT, UPDATE ON holdfast_fence TO writer')
+    await bench.runAndReplicate('CREATE USER writer', 'GRANT SELECT, INSERT, UPDATE ON holdfast_fence TO writer')
     // The process remembers the kind of server for each default database, so this pool has none.
-    const pool = bench.pool(1, { user: 'writer', database: '' })
+    const pool = bench.createPool(1, { user: 'writer', database: '' })
     const [limited, grant] = [mysqlFence({ database: 'test' }), makeGrant(uniqueName(), 'a')]
     for (const _ of upTo(3)) await limited.transaction(pool, grant)
     const row = 'SELECT admissions FROM test.holdfast_fence WHERE resource = ?'
-    expect(await rowsOf(pool, row, [grant.key])).toEqual([{ admissions: 3 }])
+    expect(await queryRows(pool, row, [grant.key])).toEqual([{ admissions: 3 }])
   })
 
   it('prune on a lagging node keeps the token that a new holder has stored on the other node', async () => {
-    const [near, far, key] = [bench.pool(0), bench.pool(1), uniqueName('pruned')]
+    const [near, far, key] = [bench.createPool(0), bench.createPool(1), uniqueName('pruned')]
     await fence.transaction(near, grantWithToken(key, OLD_TOKEN))
     await delayOtherNode(1)
     await fence.transaction(far, grantWithToken(key, RECENT_TOKEN))
@@ -231,35 +233,35 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
       0,
       'conflict',
     ])
-    await cluster.caughtUp()
+    await cluster.waitForReplication()
     await expect(fence.transaction(near, grantWithToken(key, OLD_TOKEN))).rejects.toThrow(StaleTokenError)
   })
 
   inSoak('onceInTransaction commits once, although a lagging node runs the function again', async () => {
-    const records = mysqlRecords(bench.pool(0))
+    const records = mysqlRecords(bench.createPool(0))
     await records.install()
     const grant = makeGrant(uniqueName(), 'a')
     const attempt = (node: NodeIndex) =>
-      inTransaction(bench.pool(node), (tx) =>
+      inTransaction(bench.createPool(node), (tx) =>
         onceInTransaction(tx, records, { key: grant.key, fingerprint: 'same' }, () => count(grant)(tx)),
       )
     await delayOtherNode(1)
     await attempt(1)
     await attempt(0).catch((error: unknown) => expect(isConflict(error)).toBe(true))
-    await cluster.caughtUp()
+    await cluster.waitForReplication()
     await attempt(0)
     await records.close?.()
     expect((await historyOf(grant.key)).seen).toEqual([0])
   })
 
   inSoak("whileHeld blocks a new grant on the store's node, and not from another node", async () => {
-    const store = mysqlStore(bench.pool(0))
+    const store = mysqlStore(bench.createPool(0))
     async function isGrantedMeanwhile(node: NodeIndex): Promise<boolean> {
       const key = uniqueName()
       const grant = makeGrant(key, 'old', await acquireOrThrow(store, key, 'old'))
       await store.release(grant)
-      await cluster.caughtUp()
-      const tx = await bench.pool(node).getConnection()
+      await cluster.waitForReplication()
+      const tx = await bench.createPool(node).getConnection()
       await tx.beginTransaction()
       await fence.whileHeld(tx, grant)
       const answer = await store
@@ -273,10 +275,10 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   })
 
   it.runIf(isMysql)('transactions overlap with a single primary, and write the row after a switch back', async () => {
-    await bench.run('CREATE DATABASE switched', 'CREATE TABLE switched.holdfast_fence LIKE holdfast_fence')
-    const [pool, grant] = [bench.pool(0, { database: 'switched' }), makeGrant(uniqueName(), 'a')]
-    const admissions = async () => (await rowsOf(pool, 'SELECT admissions FROM holdfast_fence'))[0]?.admissions
-    const [{ uuid } = {}] = (await rowsOf(pool, 'SELECT @@server_uuid AS uuid')) as { uuid?: string }[]
+    await bench.runAndReplicate('CREATE DATABASE switched', 'CREATE TABLE switched.holdfast_fence LIKE holdfast_fence')
+    const [pool, grant] = [bench.createPool(0, { database: 'switched' }), makeGrant(uniqueName(), 'a')]
+    const admissions = async () => (await queryRows(pool, 'SELECT admissions FROM holdfast_fence'))[0]?.admissions
+    const [{ uuid } = {}] = (await queryRows(pool, 'SELECT @@server_uuid AS uuid')) as { uuid?: string }[]
     await pool.query('SELECT group_replication_switch_to_single_primary_mode(?)', [uuid])
     await fence.transaction(pool, grant)
     await fence.transaction(pool, grant, () => fence.transaction(pool, grant))

@@ -1,9 +1,9 @@
 // What mysql2 and ORMs do on MySQL and MariaDB with a statement whose fenced transaction was rolled back.
 import { beforeAll } from 'vitest'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { lateStatementCases, type Subject } from '../../shared/sql/late-statements.js'
-import { ormCases } from '../../shared/sql/orm-cases.js'
-import { prismaGuardCases } from '../../shared/sql/prisma-guard-cases.js'
+import { defineLateStatementTests, type LateStatementSubject } from '../../shared/sql/late-statements.js'
+import { defineOrmTests } from '../../shared/sql/orm-cases.js'
+import { definePrismaGuardTests } from '../../shared/sql/prisma-guard-cases.js'
 import { MysqlFixture } from '../harness.js'
 
 const bench = MysqlFixture.forSuite()
@@ -16,22 +16,22 @@ beforeAll(async () => {
   await fence.install(bench.sharedPool)
 })
 
-const subject: Subject = {
-  place,
+const subject: LateStatementSubject = {
+  ormOptions: place,
   fence,
   pool: () => bench.sharedPool,
   connect: () => bench.sharedPool.getConnection(),
-  rowsOf,
+  queryRows: rowsOf,
 }
 
-lateStatementCases('mysql', subject)
-prismaGuardCases('mysql', subject)
+defineLateStatementTests('mysql', subject)
+definePrismaGuardTests('mysql', subject)
 
-ormCases(['Prisma 7'], {
-  place,
-  fence: (table) => mysqlFence({ table }),
-  records: (table) => mysqlRecords(bench.pool(), { table }),
-  store: mysqlStore,
-  leases: () => bench.store(),
-  has: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
+defineOrmTests(['Prisma 7'], {
+  ormOptions: place,
+  createFence: (table) => mysqlFence({ table }),
+  createRecords: (table) => mysqlRecords(bench.createPool(), { table }),
+  createStore: mysqlStore,
+  leases: () => bench.createStore(),
+  hasNote: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
 })

@@ -7,28 +7,28 @@ import type { Grant } from '../../../../src/protocol/contract.js'
 import { createOrmConnection } from '../../../../src/stores/mysql/driver/orm.js'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { detectOrm } from '../../../../src/stores/shared/sql/orms.js'
-import { type Client, type Engine, entranceCases } from '../../../fence/entrance-cases.js'
+import { type Client, defineEntryPointTests, type Engine } from '../../../fence/entry-point-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { loadOrms, ORMS, type Place } from '../../shared/sql/opened-orm.js'
-import { ormCases } from '../../shared/sql/orm-cases.js'
+import { loadOrms, ORMS, type OrmOptions } from '../../shared/sql/opened-orm.js'
+import { defineOrmTests } from '../../shared/sql/orm-cases.js'
 import { MysqlFixture, makeGrant } from '../harness.js'
 
 const bench = MysqlFixture.forSuite({ args: ['--max-connections=400', '--innodb-lock-wait-timeout=300'] })
 beforeAll(() => bench.sharedPool.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)'))
 
-const place = (): Place => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` })
+const place = (): OrmOptions => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` })
 const has = async (id: string) =>
   (await bench.sharedPool.query<RowDataPacket[]>('SELECT 1 FROM notes WHERE id = ?', [id]))[0].length > 0
 
 const NAMES = [...ORMS, 'Drizzle 1'] as const
 
-ormCases(NAMES, {
-  place,
-  fence: (table) => mysqlFence({ table }),
-  records: (table) => mysqlRecords(bench.pool(), { table }),
-  store: mysqlStore,
-  leases: () => bench.store(),
-  has,
+defineOrmTests(NAMES, {
+  ormOptions: place,
+  createFence: (table) => mysqlFence({ table }),
+  createRecords: (table) => mysqlRecords(bench.createPool(), { table }),
+  createStore: mysqlStore,
+  leases: () => bench.createStore(),
+  hasNote: has,
 })
 
 async function openKnex() {
@@ -115,7 +115,7 @@ describe('every entrance', () => {
   const tableOf = (grant: Grant | readonly Grant[]) => `scene_${/\d+/.exec([grant].flat()[0]?.key ?? '')}`
 
   const engine: Engine = {
-    fence(options) {
+    createFence(options) {
       const fenceIn = memoize((table: string) => mysqlFence({ ...options, table }))
       return {
         install: fenceIn('holdfast_fence').install,
@@ -130,27 +130,27 @@ describe('every entrance', () => {
       await admin.query('CREATE USER first, second')
       await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON test.* TO first, second')
     },
-    ask,
-    connectionId: 'SELECT CAST(CONNECTION_ID() AS CHAR) AS id',
-    async kill(id) {
+    queryValue: ask,
+    connectionIdSql: 'SELECT CAST(CONNECTION_ID() AS CHAR) AS id',
+    async killConnection(id) {
       await admin.query(`KILL ${id}`)
       const thread = `SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = ${id}`
       await waitUntil('the thread has exited', async () => (await rowsOf(thread)).length === 0)
     },
-    has: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
+    hasNote: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
     driver,
-    async admitAsBefore(tx: PoolConnection, grant) {
+    async legacyAdmit(tx: PoolConnection, grant) {
       const fence = mysqlFence({ table: tableOf(grant) })
       const { raise, read } = fence.statements(grant)
       await tx.query(raise.sql, [...raise.params])
       fence.verify((await tx.query<RowDataPacket[]>(read.sql, [...read.params]))[0])
     },
-    limits: [['SET innodb_lock_wait_timeout = 3', /Lock wait timeout exceeded/]],
-    limit: 'SELECT @@innodb_lock_wait_timeout',
-    serverIdleLimit: (ms) => `SET SESSION wait_timeout = ${ms / 1000}`,
+    lockTimeoutStatements: [['SET innodb_lock_wait_timeout = 3', /Lock wait timeout exceeded/]],
+    lockTimeoutSql: 'SELECT @@innodb_lock_wait_timeout',
+    idleLimitSql: (ms) => `SET SESSION wait_timeout = ${ms / 1000}`,
   }
 
-  const close = entranceCases(engine, {
+  const close = defineEntryPointTests(engine, {
     'fence.transaction on mysql2'() {
       const pool = bench.server.pool()
       return { pool, transaction: Promise.reject, close: () => pool.end() }

@@ -14,8 +14,8 @@ const bench = MysqlFixture.forSuite()
 const fence = mysqlFence()
 
 beforeAll(async () => {
-  await fence.install(bench.pool())
-  await bench.pool().query('CREATE TABLE reports (id VARCHAR(64) PRIMARY KEY, body TEXT)')
+  await fence.install(bench.createPool())
+  await bench.createPool().query('CREATE TABLE reports (id VARCHAR(64) PRIMARY KEY, body TEXT)')
 })
 
 /**
@@ -25,7 +25,7 @@ type Write = (grant: Grant, id: string, body: string) => Promise<unknown>
 
 const builders: Record<string, () => { write: Write; end(): Promise<unknown> }> = {
   drizzle() {
-    const db = drizzle(bench.pool())
+    const db = drizzle(bench.createPool())
     return {
       write: (grant, id, body) =>
         db.transaction(async (tx) => {
@@ -50,7 +50,7 @@ const builders: Record<string, () => { write: Write; end(): Promise<unknown> }> 
   kysely() {
     // Kysely takes the pool that answers through callbacks: the one within.
     const db = new Kysely<{ reports: { id: string; body: string } }>({
-      dialect: new MysqlDialect({ pool: bench.pool().pool }),
+      dialect: new MysqlDialect({ pool: bench.createPool().pool }),
     })
     return {
       write: (grant, id, body) =>

@@ -1,7 +1,7 @@
 // Fenced and ordinary transactions share a pool, while MySQL or MariaDB closes connections at random.
-import { sharedPoolCases } from '../../../faults/shared-pool/cases.js'
+import { defineSharedPoolTests } from '../../../faults/shared-pool/cases.js'
 import { MysqlFixture } from '../harness.js'
 
 const bench = MysqlFixture.forSuite({ args: ['--innodb-flush-log-at-trx-commit=0', '--sync-binlog=0'] })
 
-sharedPoolCases('mysql', () => `mysql://root@127.0.0.1:${bench.server.port}/test`)
+defineSharedPoolTests('mysql', () => `mysql://root@127.0.0.1:${bench.server.port}/test`)

@@ -1,13 +1,19 @@
 // `fence.transaction` on connections of mysql2 that stop responding.
 import { describe, it } from 'vitest'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
-import { expectToWait, type SilentWay, silenceCases } from '../../../fence/silence-cases.js'
+import { defineSilenceTests, expectLockWaitSurvives, type SilenceTarget } from '../../../fence/silence-cases.js'
 import { MysqlFixture } from '../harness.js'
 
-const wayOn = (bench: MysqlFixture): SilentWay => ({
+const wayOn = (bench: MysqlFixture): SilenceTarget => ({
   port: () => bench.server.port,
-  before: [/SET @holdfast_own_timeout/, /CONNECTION_ID/, /START TRANSACTION/, /SAVEPOINT/, /LOCK IN SHARE MODE/],
-  reset: /@holdfast_own_timeout = NULL/,
+  setupStatements: [
+    /SET @holdfast_own_timeout/,
+    /CONNECTION_ID/,
+    /START TRANSACTION/,
+    /SAVEPOINT/,
+    /LOCK IN SHARE MODE/,
+  ],
+  resetStatement: /@holdfast_own_timeout = NULL/,
   wait: /ON DUPLICATE KEY/,
   closesConnections: true,
   async lockTable() {
@@ -28,10 +34,10 @@ const wayOn = (bench: MysqlFixture): SilentWay => ({
   },
 })
 
-describe('with default settings', () => silenceCases(wayOn(MysqlFixture.forSuite())))
+describe('with default settings', () => defineSilenceTests(wayOn(MysqlFixture.forSuite())))
 
 describe('with innodb_rollback_on_timeout', () => {
   const bench = MysqlFixture.forSuite({ args: ['--innodb-rollback-on-timeout'] })
   it("the check waits in one piece, for the application's limit of 50 seconds", () =>
-    expectToWait(wayOn(bench), 55_000))
+    expectLockWaitSurvives(wayOn(bench), 55_000))
 })

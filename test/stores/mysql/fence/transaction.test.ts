@@ -4,7 +4,7 @@ import { beforeAll, expect, expectTypeOf, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
-import { transactionCases } from '../../../fence/transaction-cases.js'
+import { defineFenceTransactionTests } from '../../../fence/transaction-cases.js'
 import { acquireOrThrow, MysqlFixture, makeGrant, uniqueName } from '../harness.js'
 
 const bench = MysqlFixture.forSuite()
@@ -15,7 +15,7 @@ beforeAll(async () => {
   await bench.sharedPool.query('CREATE TABLE register (name VARCHAR(80), value TEXT, KEY (name))')
 })
 
-transactionCases(() => ({
+defineFenceTransactionTests(() => ({
   transaction: (grant, work) =>
     fence.transaction(bench.sharedPool, grant, work && ((tx) => work((sql) => tx.query(sql)))) as Promise<never>,
   async valueOf(name) {
@@ -33,7 +33,7 @@ transactionCases(() => ({
 }))
 
 it('the server would end it after 30 s without a statement, and the setting ends with it', async () => {
-  const pool = bench.pool({ connectionLimit: 1 })
+  const pool = bench.createPool({ connectionLimit: 1 })
   const setting = 'SELECT @@SESSION.wait_timeout AS seconds'
   const before = (await pool.query<RowDataPacket[]>(setting))[0]
   const within = await fence.transaction(pool, makeGrant(uniqueName(), 'a'), (tx) => tx.query<RowDataPacket[]>(setting))
@@ -42,7 +42,7 @@ it('the server would end it after 30 s without a statement, and the setting ends
 })
 
 it('a write after a deadlock that the function caught is rolled back, because the fence has been unlocked', async () => {
-  const [pool, other] = [bench.pool({ connectionLimit: 1 }), await bench.sharedPool.getConnection()]
+  const [pool, other] = [bench.createPool({ connectionLimit: 1 }), await bench.sharedPool.getConnection()]
   const [key, name] = [uniqueName(), uniqueName()]
   await other.query('CREATE TABLE crossed (id INT PRIMARY KEY)')
   await other.query('INSERT INTO crossed VALUES (0)')
@@ -90,7 +90,7 @@ it('the function receives the connection of the library, with its type', () => {
 })
 
 it('a statement that is cached for its connection works in later transactions, but not after a failed one', async () => {
-  const [pool, grant, name] = [bench.pool({ connectionLimit: 1 }), makeGrant(uniqueName(), 'a'), uniqueName()]
+  const [pool, grant, name] = [bench.createPool({ connectionLimit: 1 }), makeGrant(uniqueName(), 'a'), uniqueName()]
   const statements = new Map<number, Awaited<ReturnType<PoolConnection['prepare']>>>()
   async function insert(tx: PoolConnection, value: string) {
     const statement = statements.get(tx.threadId) ?? (await tx.prepare('INSERT INTO register VALUES (?, ?)'))
@@ -117,7 +117,7 @@ it('prepared statements can be closed after their transaction has failed', async
 })
 
 it('a late prepare is rejected, and a failed transaction that has used only execute keeps its connection', async () => {
-  const [pool, grant] = [bench.pool({ connectionLimit: 1 }), makeGrant(uniqueName(), 'a')]
+  const [pool, grant] = [bench.createPool({ connectionLimit: 1 }), makeGrant(uniqueName(), 'a')]
   const ended = await fence.transaction(pool, grant, (tx) => tx)
   await expect(ended.prepare('SELECT 1')).rejects.toThrow('the fenced transaction has ended')
   await expect(fence.transaction(pool, grant, (tx) => tx.execute('SELECT 1').then(fail))).rejects.toThrow('failed')
@@ -126,7 +126,7 @@ it('a late prepare is rejected, and a failed transaction that has used only exec
 
 it("onceInTransaction, admit and whileHeld leave the application's LAST_INSERT_ID() unchanged", async () => {
   const [key, records] = [uniqueName(), mysqlRecords(bench.sharedPool)]
-  const grant = makeGrant(key, 'a', await acquireOrThrow(bench.store(), key, 'a'))
+  const grant = makeGrant(key, 'a', await acquireOrThrow(bench.createStore(), key, 'a'))
   await records.install()
   const [rows] = await fence.transaction(bench.sharedPool, makeGrant(uniqueName(), 'a'), async (tx) => {
     await tx.query('SELECT LAST_INSERT_ID(7)')

@@ -3,13 +3,13 @@ import type { Pool, PoolConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { mysqlRecords, mysqlRecordsSchema } from '../../../../src/stores/mysql/index.js'
-import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
-import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
-import { runRecordCases } from '../../../idempotency/run-cases.js'
-import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
+import { expectReadsGoldenRecords, goldenRecords } from '../../../idempotency/golden.js'
+import { expectSameAsProtocol } from '../../../idempotency/histories.js'
+import { beginOrThrow, makeBeginRequest } from '../../../idempotency/record-cases.js'
+import { defineRecordTests } from '../../../idempotency/run-cases.js'
+import { defineOnceInTransactionTests } from '../../../idempotency/transaction-cases.js'
 import { MysqlServer } from '../../../servers/mysql.js'
-import { lenientClock } from '../../shared/sql/timing.js'
+import { createLenientClock } from '../../shared/sql/timing.js'
 
 let server: MysqlServer
 let pool: Pool
@@ -24,9 +24,9 @@ afterAll(async () => {
   await server?.stop()
 })
 
-runRecordCases('mysql', async () => {
+defineRecordTests('mysql', async () => {
   const table = `case ${cases++} of \`records\``
-  const open = () => mysqlRecords(pool, { table, clock: lenientClock() })
+  const open = () => mysqlRecords(pool, { table, clock: createLenientClock() })
   await open().install()
   const passMs = async (ms: number) => {
     await pool.query('UPDATE ?? SET term_us = term_us - ?, keep_us = keep_us - ?', [table, ms * 1_000, ms * 1_000])
@@ -34,7 +34,7 @@ runRecordCases('mysql', async () => {
   return { records: open(), other: open(), unitMs: 120_000, passMs, close: async () => {} }
 })
 
-runTransactionCases<PoolConnection>('mysql', async () => {
+defineOnceInTransactionTests<PoolConnection>('mysql', async () => {
   await pool.query('CREATE TABLE account (balance INT) ENGINE = InnoDB')
   await pool.query('INSERT INTO account VALUES (1000)')
   const records = mysqlRecords(pool, { table: 'records_of_account' })
@@ -55,14 +55,14 @@ runTransactionCases<PoolConnection>('mysql', async () => {
         tx.release()
       }
     },
-    effect: async (tx) => {
+    debit: async (tx) => {
       await tx.query('UPDATE account SET balance = balance - 100')
     },
-    async balance() {
+    async readBalance() {
       const [rows] = await pool.query('SELECT balance FROM account')
       return (rows as { balance: number }[])[0]?.balance ?? 0
     },
-    outside: { query: (statement: { sql: string }) => pool.query(statement) },
+    nonTransaction: { query: (statement: { sql: string }) => pool.query(statement) },
     close: async () => {},
   }
 })
@@ -75,7 +75,7 @@ describe('mysql records', () => {
       const age = 'UPDATE histories SET term_us = term_us - ?, keep_us = keep_us - ? WHERE record_key IN (?)'
       await pool.query(age, [ms * 1_000, ms * 1_000, keys.map((key) => Buffer.from(key))])
     }
-    await sameAsProtocol(records, passes, 60)
+    await expectSameAsProtocol(records, passes, 60)
   })
 
   it('read what version 1 wrote (golden)', async () => {
@@ -90,7 +90,7 @@ describe('mysql records', () => {
       const values = [Buffer.from(key), state, ...texts, token, attempt, afterUnknown ? 1 : 0, expiresUs, keepUs, end]
       await pool.query('INSERT INTO golden VALUES (?)', [values])
     }
-    await readsGolden(mysqlRecords(pool, { table: 'golden', migrate: false }))
+    await expectReadsGoldenRecords(mysqlRecords(pool, { table: 'golden', migrate: false }))
   })
 
   it('concurrent first uses create the database and the table once', async () => {
@@ -108,7 +108,7 @@ describe('mysql records', () => {
       message: expect.stringMatching(/mysqlRecordsSchema/),
     })
     for (let i = 0; i < 2; i++) await pool.query(mysqlRecordsSchema({ table: 'by hand' }))
-    await ran(records, makeBeginRequest())
+    await beginOrThrow(records, makeBeginRequest())
   })
 
   it('say that the table is missing if the transaction of the application holds the only connection', async () => {
@@ -119,7 +119,7 @@ describe('mysql records', () => {
     await expect(records.inTransaction.begin(tx, makeBeginRequest())).rejects.toThrow(/records.install\(\)/)
     await tx.rollback()
     tx.release()
-    await ran(records, makeBeginRequest())
+    await beginOrThrow(records, makeBeginRequest())
     await records.close()
     await small.end()
   })
@@ -161,11 +161,11 @@ describe('mysql records', () => {
       receipt,
     )
     const request = makeBeginRequest({ key: 'dead', ttlMs: 60_000 })
-    await ran(records, request)
+    await beginOrThrow(records, request)
     expect(await records.begin(makeBeginRequest({ key: 'dead' }))).toMatchObject({ is: 'running' })
     await pool.query(`UPDATE \`set up ${name}\` SET term_us = term_us - 60000000 WHERE record_key = 'dead'`)
     expect(await records.begin(makeBeginRequest({ key: 'dead' }))).toMatchObject({ is: 'unknown' })
-    expect(await ran(records, makeBeginRequest({ key: 'dead', takeOver: true }))).toMatchObject({
+    expect(await beginOrThrow(records, makeBeginRequest({ key: 'dead', takeOver: true }))).toMatchObject({
       attempt: 2,
       afterUnknown: true,
     })
@@ -211,8 +211,8 @@ describe('mysql records', () => {
     ['whose token would be rounded', 'UPDATE ?? SET token = 9007199254740993', 'old', 'remove its row'],
   ])('fail a claim %s', async (table, sql, key, message) => {
     const own = server.pool({ flags: ['-FOUND_ROWS'] })
-    const records = mysqlRecords(own, { table, clock: lenientClock() })
-    await ran(records, makeBeginRequest({ key: 'old' }))
+    const records = mysqlRecords(own, { table, clock: createLenientClock() })
+    await beginOrThrow(records, makeBeginRequest({ key: 'old' }))
     await own.query('UPDATE ?? SET term_us = 1', [table])
     await own.query(sql, [table])
     await expect(records.begin(makeBeginRequest({ key, takeOver: true }))).rejects.toThrow(message)

@@ -10,8 +10,8 @@ import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases } from '../../../../src/index.js'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { realSleep, waitUntil } from '../../../servers/mysql.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
-import { expire, lenientClock } from '../../shared/sql/timing.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { createLenientClock, expireLease } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,
   expectRejection,
@@ -25,11 +25,11 @@ import {
 
 const bench = MysqlFixture.forSuite()
 
-beforeAll(() => bench.store().install())
+beforeAll(() => bench.createStore().install())
 
 /** A pool whose sessions begin with `statement`. */
 function poolWith(statement: string, options: PoolOptions = { connectionLimit: 2 }): Pool {
-  const pool = bench.pool(options)
+  const pool = bench.createPool(options)
   pool.on('connection', (connection) => (connection as unknown as { query(sql: string): void }).query(statement))
   return pool
 }
@@ -52,9 +52,9 @@ describe('keys', () => {
     const latin1 = poolWith('SET NAMES latin1')
     for (const [one, two] of PAIRS) {
       const prefix = uniqueName()
-      await acquireOrThrow(bench.store(), prefix + one, 'a')
-      await acquireOrThrow(bench.store({}, latin1), prefix + two, 'b')
-      expect(await bench.store().inspect(prefix + one)).toMatchObject({ key: prefix + one, claim: 'a' })
+      await acquireOrThrow(bench.createStore(), prefix + one, 'a')
+      await acquireOrThrow(bench.createStore({}, latin1), prefix + two, 'b')
+      expect(await bench.createStore().inspect(prefix + one)).toMatchObject({ key: prefix + one, claim: 'a' })
     }
   })
 })
@@ -64,7 +64,7 @@ describe('other users of the database', () => {
     await bench.sharedPool.query('CREATE TABLE orders (lease_key VARCHAR(64) PRIMARY KEY, value TEXT)')
     await bench.sharedPool.query("INSERT INTO orders VALUES ('order:1', 'mine')")
     expect(
-      await expectRejection(bench.store({ table: 'orders' }).acquire(makeAcquireRequest('order:1', 'a'))),
+      await expectRejection(bench.createStore({ table: 'orders' }).acquire(makeAcquireRequest('order:1', 'a'))),
     ).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
@@ -76,24 +76,24 @@ describe('other users of the database', () => {
   it('two keys with the same CRC32 are two leases, and a named lock of the application is none', async () => {
     const [one, two] = ['plumless', 'buckeroo']
     expect(crc32(one)).toBe(crc32(two))
-    await Promise.all([one, two].map((name) => acquireOrThrow(bench.store(), name, 'a')))
+    await Promise.all([one, two].map((name) => acquireOrThrow(bench.createStore(), name, 'a')))
 
-    const application = bench.pool({ connectionLimit: 1 })
+    const application = bench.createPool({ connectionLimit: 1 })
     expect(await select(application, "GET_LOCK('report', 0)")).toBe(1)
-    await acquireOrThrow(bench.store(), 'report', 'a')
+    await acquireOrThrow(bench.createStore(), 'report', 'a')
   })
 })
 
 describe('claims', () => {
   it('two acquisitions with the same holder name are two claims, and the late write of the first is refused', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const [key, holder] = [uniqueName(), 'host:1']
     const first = await acquireOrThrow(store, key, 'first', { holder })
     expect(await store.acquire(makeAcquireRequest(key, 'second', { holder }))).toMatchObject({ because: 'held' })
-    await expire(store, key, 'first')
+    await expireLease(store, key, 'first')
     const second = await acquireOrThrow(store, key, 'second', { holder })
     const fence = mysqlFence()
-    const session = await bench.pool({ connectionLimit: 1 }).getConnection()
+    const session = await bench.createPool({ connectionLimit: 1 }).getConnection()
     await fence.install(session)
     const write = async (claim: string, token: number) => {
       await session.beginTransaction()
@@ -113,11 +113,11 @@ describe('claims', () => {
 
 describe('acquire', () => {
   it('after a lost reply the repeated acquire succeeds, or the lease is withdrawn long before it expires', async () => {
-    const proxy = await bench.proxy()
+    const proxy = await bench.startProxy()
     // On a second connection, the lost reply could be the one to the preparation of the statement.
-    const pool = bench.pool({ port: proxy.port, connectionLimit: 1 })
-    const clock = skippingClock()
-    const store = bench.store({ clock }, pool)
+    const pool = bench.createPool({ port: proxy.port, connectionLimit: 1 })
+    const clock = createSkippingClock()
+    const store = bench.createStore({ clock }, pool)
     const [kept, given] = [uniqueName(), uniqueName()]
     for (const claim of ['warm', 'warmer', 'warmest']) {
       for (const key of [kept, given]) {
@@ -127,18 +127,18 @@ describe('acquire', () => {
     }
     proxy.swallowReplies()
     const error = expectRejection(store.acquire(makeAcquireRequest(kept, 'a'), { timeoutMs: HOUR_MS }))
-    await waitUntil('the acquire', async () => (await bench.store().inspect(kept))?.claim === 'a')
+    await waitUntil('the acquire', async () => (await bench.createStore().inspect(kept))?.claim === 'a')
     clock.skip(HOUR_MS)
     expect(await error).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
     const token = await acquireOrThrow(store, kept, 'a')
-    expect(await bench.store().inspect(kept)).toMatchObject({ token, changes: 4 })
+    expect(await bench.createStore().inspect(kept)).toMatchObject({ token, changes: 4 })
 
     const leases = createLeases({ store, ttlMs: 60_000, callTimeoutMs: 300, closeStore: false })
     proxy.swallowReplies()
     expect(await expectRejection(leases.acquire(given, { waitMs: 0 }))).toBeInstanceOf(StoreError)
     proxy.heal()
-    const other = createLeases({ store: bench.store() })
+    const other = createLeases({ store: bench.createStore() })
     const lease = await other.acquire(given, { waitMs: 20_000 })
     expect(lease.held).toBe(true)
     await lease.release()
@@ -149,7 +149,7 @@ describe('acquire', () => {
     for (const level of ['REPEATABLE READ', 'READ COMMITTED']) {
       const pool = poolWith(`SET SESSION TRANSACTION ISOLATION LEVEL ${level}`, { connectionLimit: 12 })
       const names = Array.from({ length: 8 }, () => uniqueName())
-      const stores = Array.from({ length: 6 }, () => bench.store({}, pool))
+      const stores = Array.from({ length: 6 }, () => bench.createStore({}, pool))
       const holders = new Map<string, string>()
       let grants = 0
       await Promise.all(
@@ -182,7 +182,7 @@ describe('acquire', () => {
     const other = await bench.sharedPool.getConnection()
     await other.beginTransaction()
     await other.query('INSERT INTO holdfast_lease (lease_key) VALUES (?)', [Buffer.from(key)])
-    const waits = bench.store({}, pool).acquire(makeAcquireRequest(key, 'a'), { timeoutMs: 30_000 }) // waits for the row of the other transaction
+    const waits = bench.createStore({}, pool).acquire(makeAcquireRequest(key, 'a'), { timeoutMs: 30_000 }) // waits for the row of the other transaction
     const seen = await waitUntil('the acquire that waits', async () => {
       await realSleep(150) // the server refreshes this view only if it was not read for 100 ms
       const [rows] = await bench.sharedPool.query<RowDataPacket[]>(
@@ -197,27 +197,30 @@ describe('acquire', () => {
   })
 
   it("a release of a locked row has no effect under the session's short lock timeout, and succeeds later", async () => {
-    const store = bench.store({ clock: lenientClock() }, poolWith('SET SESSION innodb_lock_wait_timeout = 1'))
+    const store = bench.createStore(
+      { clock: createLenientClock() },
+      poolWith('SET SESSION innodb_lock_wait_timeout = 1'),
+    )
     const key = uniqueName()
-    await acquireOrThrow(bench.store(), key, 'a')
-    const lock = await lockRow(bench.pool(), key)
+    await acquireOrThrow(bench.createStore(), key, 'a')
+    const lock = await lockRow(bench.createPool(), key)
     const asked = store.release(makeGrant(key, 'a'), { timeoutMs: 1_500 })
     expect(await expectRejection(asked)).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     await lock.end()
 
     expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
-    await acquireOrThrow(bench.store(), key, 'b')
+    await acquireOrThrow(bench.createStore(), key, 'b')
     expect(await store.acquire(makeAcquireRequest(key, 'c'))).toMatchObject({ holder: 'holder of b' })
   })
 
   it('no operation locks a gap', async () => {
-    const pool = bench.pool({ multipleStatements: true })
+    const pool = bench.createPool({ multipleStatements: true })
     const [low, middle, high] = ['a', 'm', 'z'].map((letter) => `${uniqueName('gap')} ${letter}`) as [
       string,
       string,
       string,
     ]
-    const store = bench.store()
+    const store = bench.createStore()
     for (const key of [low, high]) await acquireOrThrow(store, key, 'a')
     // Calls the inner procedures in one transaction, to keep their locks.
     const connection = await pool.getConnection()
@@ -240,7 +243,7 @@ describe('acquire', () => {
 describe('clocks', () => {
   function clientOffBy(offMs: number, holder: string) {
     const clock: Clock = { ...systemClock, wallMs: () => systemClock.wallMs() + offMs }
-    return createLeases({ store: bench.store({ clock }), clock, holder, ttlMs: HOUR_MS / 2, closeStore: false })
+    return createLeases({ store: bench.createStore({ clock }), clock, holder, ttlMs: HOUR_MS / 2, closeStore: false })
   }
 
   it.each([
@@ -274,8 +277,8 @@ describe('clocks', () => {
       ['-05:00', '+09:00'],
     ] as const) {
       const key = uniqueName()
-      const token = await acquireOrThrow(bench.store({}, zoned(one)), key, 'a', { ttlMs: 60_000 })
-      const held = await bench.store({}, zoned(two)).acquire(makeAcquireRequest(key, 'b'))
+      const token = await acquireOrThrow(bench.createStore({}, zoned(one)), key, 'a', { ttlMs: 60_000 })
+      const held = await bench.createStore({}, zoned(two)).acquire(makeAcquireRequest(key, 'b'))
       expect(held).toMatchObject({ because: 'held', token })
       if (held.is === 'held') expect(held.remainingMs).toBeGreaterThan(0)
       if (held.is === 'held') expect(held.remainingMs).toBeLessThanOrEqual(60_000)
@@ -292,36 +295,36 @@ describe('clocks', () => {
     const winter = poolWith(`SET time_zone = '+01:00', timestamp = ${nowSeconds + 3_600}`)
     expect(await select(winter, 'NOW()')).toEqual(await select(summer, 'NOW()'))
     const table = uniqueName('daylight')
-    await bench.store({ table }).install()
-    const token = await acquireOrThrow(bench.store({ table }, summer), 'key', 'a', { ttlMs: 60_000 })
-    expect(await bench.store({ table }, summer).acquire(makeAcquireRequest('key', 'b'))).toMatchObject({
+    await bench.createStore({ table }).install()
+    const token = await acquireOrThrow(bench.createStore({ table }, summer), 'key', 'a', { ttlMs: 60_000 })
+    expect(await bench.createStore({ table }, summer).acquire(makeAcquireRequest('key', 'b'))).toMatchObject({
       because: 'held',
     })
-    expect(await acquireOrThrow(bench.store({ table }, winter), 'key', 'c')).toBeGreaterThan(token)
+    expect(await acquireOrThrow(bench.createStore({ table }, winter), 'key', 'c')).toBeGreaterThan(token)
   })
 })
 
 describe('sessions', () => {
   it('a lease survives when all sessions are killed', async () => {
-    const pool = bench.pool({ connectionLimit: 2 })
-    const store = bench.store({}, pool)
+    const pool = bench.createPool({ connectionLimit: 2 })
+    const store = bench.createStore({}, pool)
     const key = uniqueName()
     const token = await acquireOrThrow(store, key, 'a')
     await killAll()
-    expect(await bench.store().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
+    expect(await bench.createStore().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
     expect(await store.acquire(makeAcquireRequest(key, 'a'))).toMatchObject({ is: 'granted', token })
   })
 
   it('negative control: a named lock ends when all sessions are killed', async () => {
     const key = uniqueName()
-    expect(await select(bench.pool({ connectionLimit: 1 }), 'GET_LOCK(?, 0)', [key])).toBe(1)
+    expect(await select(bench.createPool({ connectionLimit: 1 }), 'GET_LOCK(?, 0)', [key])).toBe(1)
     await killAll()
-    expect(await select(bench.pool({ connectionLimit: 1 }), 'GET_LOCK(?, 30)', [key])).toBe(1)
+    expect(await select(bench.createPool({ connectionLimit: 1 }), 'GET_LOCK(?, 30)', [key])).toBe(1)
   })
 
   it('a lease survives when the server ends idle sessions (wait_timeout)', async () => {
     const pool = poolWith('SET SESSION wait_timeout = 1')
-    const leases = createLeases({ store: bench.store({}, pool), closeStore: false })
+    const leases = createLeases({ store: bench.createStore({}, pool), closeStore: false })
     const key = uniqueName()
     const lease = await leases.acquire(key, { ttlMs: 60_000, renewEveryMs: 3_000 })
     // The server may have ended the first session already.
@@ -332,14 +335,14 @@ describe('sessions', () => {
     const deadlineMs = () => performance.now() + lease.remainingMs
     const beforeMs = deadlineMs()
     await waitUntil('a renewal', () => deadlineMs() > beforeMs + 1_000)
-    expect(await bench.store().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
+    expect(await bench.createStore().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
     await lease.release()
     await leases.close()
   })
 
   it('a lease can be released over another connection than the one that acquired it', async () => {
     for (const connectionLimit of [1, 2, 10]) {
-      const stores = [1, 2, 3].map(() => bench.store({}, bench.pool({ connectionLimit })))
+      const stores = [1, 2, 3].map(() => bench.createStore({}, bench.createPool({ connectionLimit })))
       const key = uniqueName()
       for (let round = 0; round < 10; round++) {
         const answers = await Promise.all(
@@ -351,14 +354,14 @@ describe('sessions', () => {
           is: 'released',
         })
       }
-      expect(await bench.store().inspect(key)).toMatchObject({ state: 'free', changes: 10 })
+      expect(await bench.createStore().inspect(key)).toMatchObject({ state: 'free', changes: 10 })
     }
   })
 
   it('a renewal that changes nothing succeeds, whether the connection counts found or changed rows', async () => {
     for (const flags of [['-FOUND_ROWS'], ['FOUND_ROWS']]) {
-      const pool = bench.pool({ flags, connectionLimit: 2 })
-      const store = bench.store({}, pool)
+      const pool = bench.createPool({ flags, connectionLimit: 2 })
+      const store = bench.createStore({}, pool)
       const keys = [uniqueName(), uniqueName(), uniqueName()]
       const tokens = await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a', { ttlMs: HOUR_MS })))
       for (let round = 0; round < 5; round++) {
@@ -379,13 +382,13 @@ describe('sessions', () => {
 
   it('negative control: without FOUND_ROWS, an update that changes nothing counts no row', async () => {
     const key = uniqueName()
-    await acquireOrThrow(bench.store(), key, 'a')
+    await acquireOrThrow(bench.createStore(), key, 'a')
     const update = 'UPDATE holdfast_lease SET lease_key = lease_key WHERE lease_key = ?'
     for (const [flag, affectedRows] of [
       ['-FOUND_ROWS', 0],
       ['FOUND_ROWS', 1],
     ] as const) {
-      const [result] = await bench.pool({ flags: [flag] }).query<ResultSetHeader>(update, [Buffer.from(key)])
+      const [result] = await bench.createPool({ flags: [flag] }).query<ResultSetHeader>(update, [Buffer.from(key)])
       expect(result, flag).toMatchObject({ affectedRows })
     }
   })
@@ -393,7 +396,7 @@ describe('sessions', () => {
 
 /** Kills all other sessions. */
 async function killAll(): Promise<void> {
-  const pool = bench.pool({ connectionLimit: 1 })
+  const pool = bench.createPool({ connectionLimit: 1 })
   const [rows] = await pool.query<RowDataPacket[]>(
     "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user = 'root'",
   )

@@ -4,7 +4,7 @@ import type { Pool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { isMysql, MysqlServer, realSleep } from '../../../servers/mysql.js'
-import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
+import { defineServerConformanceTests } from '../../../testing/conformance/on-server.js'
 
 const SIDE_BY_SIDE = 20
 vi.setConfig({ maxConcurrency: SIDE_BY_SIDE })
@@ -22,7 +22,7 @@ describe('mysql', () => {
     await pool?.end()
     await server?.stop()
   })
-  conformanceOnServer({
+  defineServerConformanceTests({
     name: `${isMysql ? 'MySQL' : 'MariaDB'}, mysql2`,
     create() {
       const table = tables.pop()

@@ -7,8 +7,8 @@ import { buildNames } from '../../../../src/stores/mysql/driver/names.js'
 import { type MysqlStore, mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { FastPath } from '../../../../src/stores/mysql/leases/fast-path.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
-import { lenientClock } from '../../shared/sql/timing.js'
-import { withoutPruning } from '../../shared/without-pruning.js'
+import { createLenientClock } from '../../shared/sql/timing.js'
+import { disablePruning } from '../../shared/without-pruning.js'
 import {
   acquireOrThrow,
   expectRejection,
@@ -30,7 +30,7 @@ async function calls(): Promise<number> {
 
 /** Keys for which the store uses the fast path. */
 async function fastKeys(store: MysqlStore, count: number): Promise<string[]> {
-  withoutPruning()
+  disablePruning()
   const keys = Array.from({ length: count }, () => uniqueName())
   const pairs = async (claim: string) => {
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, claim, { holder: 'one' })))
@@ -46,14 +46,14 @@ async function fastKeys(store: MysqlStore, count: number): Promise<string[]> {
 
 /** Acquires keys through another store. Closing that store waits for its pruning, which calls a procedure. */
 async function grantedElsewhere(table: string, keys: readonly string[]): Promise<void> {
-  const store = bench.store({ table, clock: lenientClock() })
+  const store = bench.createStore({ table, clock: createLenientClock() })
   await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'x')))
   await store.close()
 }
 
 describe.skipIf(isMysql)('the fast path', () => {
   it('remembers the latest 10,000 released keys only', async () => {
-    const clock = lenientClock()
+    const clock = createLenientClock()
     const fastPath = new FastPath(new MysqlDriver(bench.sharedPool, clock), buildNames({}), clock)
     for (let i = 0; i <= 10_000; i++) fastPath.markUncontended(`key ${i}`)
     await waitUntil('the version of the server', () => fastPath.canRelease('key 10000'))
@@ -63,7 +63,7 @@ describe.skipIf(isMysql)('the fast path', () => {
   for (const count of [1, 3, 50]) {
     it(`acquires and releases ${count} keys without a procedure, and locks no other row`, async () => {
       const table = uniqueName('plain')
-      const store = bench.store({ table })
+      const store = bench.createStore({ table })
       await store.install()
       const keys = await fastKeys(store, count)
       const other = Array.from({ length: 8 }, () => uniqueName('other'))
@@ -73,7 +73,7 @@ describe.skipIf(isMysql)('the fast path', () => {
       const tokens = await Promise.all(keys.map((key) => acquireOrThrow(store, key, `of ${key}`, { holder: 'one' })))
       expect(await calls()).toBe(before)
       for (const [i, key] of keys.entries()) {
-        const { remainingMs = 0, ...record } = (await bench.store({ table }).inspect(key)) ?? {}
+        const { remainingMs = 0, ...record } = (await bench.createStore({ table }).inspect(key)) ?? {}
         expect(record).toMatchObject({ state: 'held', claim: `of ${key}`, holder: 'one', token: tokens[i] })
         expect(remainingMs).toBeGreaterThan(HOUR_MS / 2)
       }
@@ -83,13 +83,13 @@ describe.skipIf(isMysql)('the fast path', () => {
       )
       expect(await calls()).toBe(between)
       for (const key of keys)
-        expect(await bench.store({ table }).inspect(key)).toMatchObject({ state: 'free', claim: '' })
+        expect(await bench.createStore({ table }).inspect(key)).toMatchObject({ state: 'free', claim: '' })
       for (const one of locks) await one.end()
     })
   }
 
   it('each key of a batch gets its own answer, and tokens rise', async () => {
-    const [store, elsewhere] = [bench.store(), bench.store()]
+    const [store, elsewhere] = [bench.createStore(), bench.createStore()]
     const keys = await fastKeys(store, 7)
     const [plain, held, waited, ended, ahead, late, another] = keys as [
       string,
@@ -133,7 +133,7 @@ describe.skipIf(isMysql)('the fast path', () => {
   })
 
   it('a locked row does not delay the other keys of its batch', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const keys = await fastKeys(store, 3)
     const [locked = ''] = keys
     const lock = await lockRow(bench.sharedPool, locked)
@@ -146,7 +146,7 @@ describe.skipIf(isMysql)('the fast path', () => {
   })
 
   it('each release of a batch gets its own answer: taken, expired, revoked, or with a waiter', async () => {
-    const [store, elsewhere] = [bench.store(), bench.store()]
+    const [store, elsewhere] = [bench.createStore(), bench.createStore()]
     const keys = await fastKeys(store, 5)
     const [, another, expired, revoked, waited] = keys as [string, string, string, string, string]
     await Promise.all(
@@ -174,7 +174,7 @@ describe.skipIf(isMysql)('the fast path', () => {
   })
 
   it('an acquire waits for a transaction that is tied to the last lease (whileHeld)', async () => {
-    const store = bench.store({ clock: lenientClock() })
+    const store = bench.createStore({ clock: createLenientClock() })
     const keys = await fastKeys(store, 2)
     const [first] = await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a', { holder: 'one' })))
     const grant = { ...makeGrant(keys[0] ?? '', 'a', first), holder: 'one' }
@@ -194,8 +194,8 @@ describe.skipIf(isMysql)('the fast path', () => {
 
   it('when the fast path may have succeeded and the procedure fails, the outcome is unknown', async () => {
     const table = uniqueName('plain')
-    const store = bench.store({ table, migrate: false })
-    await bench.store({ table }).install()
+    const store = bench.createStore({ table, migrate: false })
+    await bench.createStore({ table }).install()
     const [free, held] = (await fastKeys(store, 2)) as [string, string]
     await grantedElsewhere(table, [held])
     for (const operation of ['acquire', 'release'])
@@ -211,7 +211,7 @@ describe.skipIf(isMysql)('the fast path', () => {
 
   it('an acquire that is aborted between the fast path and the procedure rejects with outcome none', async () => {
     const table = uniqueName('plain')
-    const store = bench.store({ table })
+    const store = bench.createStore({ table })
     const [key] = (await fastKeys(store, 1)) as [string]
     await grantedElsewhere(table, [key])
     const before = await calls()

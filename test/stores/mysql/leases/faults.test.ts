@@ -7,8 +7,8 @@ import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { freePort, realSleep, waitUntil } from '../../../servers/mysql.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
-import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { createLenientClock, readRenewedAfterMs } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,
   expectRejection,
@@ -38,7 +38,7 @@ class Writers {
 
   constructor(bench: MysqlFixture, key: string, count: number) {
     this.#key = key
-    this.#pools = Array.from({ length: count }, () => bench.pool({ connectionLimit: 3 }))
+    this.#pools = Array.from({ length: count }, () => bench.createPool({ connectionLimit: 3 }))
     // Without a fence, the order holds only if no holder stalls for a whole ttl.
     this.#leases = this.#pools.map((pool) => createLeases({ store: mysqlStore(pool), ttlMs: HOUR_MS }))
   }
@@ -96,7 +96,7 @@ describe('a server that crashes', () => {
 
   it('loses no lease, release or withdrawal that it has confirmed, and tokens go on rising', async () => {
     const key = uniqueName()
-    const store = bench.store({}, bench.pool())
+    const store = bench.createStore({}, bench.createPool())
     const tokens: number[] = []
     const restart = async () => {
       await bench.server.kill()
@@ -147,7 +147,7 @@ describe('a server that crashes', () => {
 
   it('while clients are working, like killed sessions: tokens are written in rising order, with a fence and without', async () => {
     const key = uniqueName()
-    await Writers.install(bench.pool())
+    await Writers.install(bench.createPool())
     const writers = new Writers(bench, key, 4)
     writers.start()
     let ended = 0
@@ -157,14 +157,14 @@ describe('a server that crashes', () => {
       if (round === 2) {
         await bench.server.kill()
         await bench.server.start()
-      } else ended += await killSessions(bench.pool({ connectionLimit: 1 }))
+      } else ended += await killSessions(bench.createPool({ connectionLimit: 1 }))
     }
     const before = writers.written
     await waitUntil('they recover', () => writers.written >= before + 8)
     await writers.stop()
     expect(ended).toBeGreaterThan(4) // most of them during a statement
-    expect(await rises(bench.pool(), 'fenced_log')).toBe(true)
-    expect(await rises(bench.pool(), 'plain_log')).toBe(true)
+    expect(await rises(bench.createPool(), 'fenced_log')).toBe(true)
+    expect(await rises(bench.createPool(), 'plain_log')).toBe(true)
   })
 })
 
@@ -172,11 +172,11 @@ describe('rows that another transaction has locked', () => {
   const servers = { 'as installed': asInstalled, '--sysdate-is-now, another time zone': otherwise }
   for (const [name, bench] of Object.entries(servers)) {
     it(`beyond the expiry: the next lease has its whole ttl, and the old one is not renewed (${name})`, async () => {
-      const store = bench.store()
+      const store = bench.createStore()
       const [key, other] = [uniqueName(), uniqueName()]
       const first = await acquireOrThrow(store, key, 'a', { ttlMs: 700 })
       await acquireOrThrow(store, other, 'a')
-      const lock = await lockRow(bench.pool(), key)
+      const lock = await lockRow(bench.createPool(), key)
       const renewal = store.renew([{ key, claim: 'a', ttlMs: 60_000 }], { timeoutMs: 30_000 })
       const next = store.acquire(makeAcquireRequest(key, 'b', { ttlMs: 60_000 }), { timeoutMs: 30_000 })
       await waitUntil('the expiry', async () => (await store.inspect(key))?.state === 'free')
@@ -196,11 +196,11 @@ describe('rows that another transaction has locked', () => {
   const bench = asInstalled
 
   it('for longer than the timeout: every operation rejects with outcome none, and no connection is lost', async () => {
-    const pool = bench.pool({ connectionLimit: 2 })
-    const store = bench.store({ clock: lenientClock() }, pool)
+    const pool = bench.createPool({ connectionLimit: 2 })
+    const store = bench.createStore({ clock: createLenientClock() }, pool)
     const keys = [uniqueName(), uniqueName(), uniqueName()]
     for (const key of keys) await acquireOrThrow(store, key, 'a')
-    const other = bench.pool()
+    const other = bench.createPool()
     const locks = await Promise.all(keys.map((key) => lockRow(other, key)))
     const call = { timeoutMs: 1_500 }
     const asked = [
@@ -218,16 +218,16 @@ describe('rows that another transaction has locked', () => {
   })
 
   it('a long transaction on the same pool does not end a lease', async () => {
-    const pool = bench.pool({ connectionLimit: 2 })
+    const pool = bench.createPool({ connectionLimit: 2 })
     const leases = createLeases({ store: mysqlStore(pool), ttlMs: 60_000, renewEveryMs: 500 })
     const key = uniqueName()
     await leases.hold(key, async ({ signal, grant }) => {
       const tx = await pool.getConnection()
       await tx.beginTransaction()
       await tx.query('SELECT * FROM holdfast_lease') // an old snapshot
-      const store = bench.store()
+      const store = bench.createStore()
       const { heldMs = 0 } = (await store.inspect(key)) ?? {}
-      await waitUntil('a renewal', async () => (await renewedAfterMs(store, key)) > heldMs + 500)
+      await waitUntil('a renewal', async () => (await readRenewedAfterMs(store, key)) > heldMs + 500)
       expect(await store.inspect(key)).toMatchObject({ state: 'held', token: grant.token })
       await tx.commit()
       tx.release()
@@ -241,8 +241,8 @@ describe('pools', () => {
   const bench = asInstalled
 
   it('without a free connection a call rejects with outcome none and names the pool; later calls work', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
-    const store = bench.store({}, pool)
+    const pool = bench.createPool({ connectionLimit: 1 })
+    const store = bench.createStore({}, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     const taken = await pool.getConnection()
@@ -259,16 +259,16 @@ describe('pools', () => {
     }
     taken.release()
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-    const impatient = bench.pool({ connectionLimit: 1, waitForConnections: false })
+    const impatient = bench.createPool({ connectionLimit: 1, waitForConnections: false })
     const held = await impatient.getConnection()
-    const error = await expectRejection(bench.store({}, impatient).acquire(makeAcquireRequest(uniqueName(), 'a')))
+    const error = await expectRejection(bench.createStore({}, impatient).acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/its own pool/) })
     held.release()
   })
 
   it('with one connection hundreds of operations and a waiting client succeed', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
-    const store = bench.store({}, pool)
+    const pool = bench.createPool({ connectionLimit: 1 })
+    const store = bench.createStore({}, pool)
     const keys = Array.from({ length: 300 }, () => uniqueName())
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const leases = createLeases({ store: mysqlStore(pool), closeStore: false })
@@ -289,19 +289,21 @@ describe('pools', () => {
     expect(await expectRejection(store.acquire(makeAcquireRequest(uniqueName(), 'a')))).toMatchObject({
       outcome: 'none',
     })
-    const nowhere = bench.pool({ port: await freePort() })
-    const error = await expectRejection(bench.store({}, nowhere).acquire(makeAcquireRequest(uniqueName(), 'a')))
+    const nowhere = bench.createPool({ port: await freePort() })
+    const error = await expectRejection(bench.createStore({}, nowhere).acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/cannot be reached/) })
-    const stranger = await expectRejection(bench.store({}, bench.pool({ user: 'nobody', password: 'x' })).inspect('x'))
+    const stranger = await expectRejection(
+      bench.createStore({}, bench.createPool({ user: 'nobody', password: 'x' })).inspect('x'),
+    )
     expect(stranger).toMatchObject({ outcome: 'none', message: expect.stringMatching(/user and password/) })
   })
 
   it('a server that hangs: the call rejects with outcome unknown, and its connection is not used again', async () => {
-    const proxy = await bench.proxy()
-    const store = bench.store({}, bench.pool({ port: proxy.port, connectionLimit: 1 }))
+    const proxy = await bench.startProxy()
+    const store = bench.createStore({}, bench.createPool({ port: proxy.port, connectionLimit: 1 }))
     const key = uniqueName()
     // Another store acquires: a store's first write starts a pruning pass, which would take the only connection.
-    await acquireOrThrow(bench.store(), key, 'a')
+    await acquireOrThrow(bench.createStore(), key, 'a')
     await store.inspect(key)
     proxy.hang()
     expect(await expectRejection(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 200 }))).toMatchObject(
@@ -318,10 +320,10 @@ describe('a lost reply', () => {
   const bench = asInstalled
 
   it('the repeated renewal or release succeeds', async () => {
-    const proxy = await bench.proxy()
-    const clock = skippingClock()
-    const near = bench.store({ clock }, bench.pool({ port: proxy.port, connectionLimit: 1 }))
-    const far = bench.store()
+    const proxy = await bench.startProxy()
+    const clock = createSkippingClock()
+    const near = bench.createStore({ clock }, bench.createPool({ port: proxy.port, connectionLimit: 1 }))
+    const far = bench.createStore()
     const key = uniqueName()
     const token = await acquireOrThrow(near, key, 'a', { ttlMs: 600_000 })
     const renew = (ttlMs = HOUR_MS, timeoutMs = 10_000) => near.renew([{ key, claim: 'a', ttlMs }], { timeoutMs })
@@ -360,12 +362,12 @@ describe('the clock of the server', () => {
   const bench = MysqlFixture.forSuite({ stepped: true })
 
   it('forward by an hour a lease expires, back by an hour it stays held, and tokens always rise', async () => {
-    const [store, pruning] = [bench.store(), bench.store({ table: 'pruned' })]
+    const [store, pruning] = [bench.createStore(), bench.createStore({ table: 'pruned' })]
     // Under faketime, creating the tables can take longer than an acquire may.
     for (const each of [store, pruning]) await each.install()
     const [key, held] = [uniqueName(), uniqueName()]
     const tokens = [await acquireOrThrow(store, key, 'a', { ttlMs: 60_000 })]
-    bench.server.step(3_600)
+    bench.server.setClock(3_600)
     expect(await store.renew([{ key, claim: 'a', ttlMs: 60_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
     tokens.push(await acquireOrThrow(store, key, 'b', { ttlMs: 60_000 }))
     await acquireOrThrow(store, held, 'a', { ttlMs: 60_000 })
@@ -373,7 +375,7 @@ describe('the clock of the server', () => {
     const pruned = await Promise.all(names.map((name) => acquireOrThrow(pruning, name, 'a')))
     await Promise.all(names.map((name) => pruning.release(makeGrant(name, 'a'))))
     expect(await pruning.prune({ olderThanMs: 0 })).toBe(3)
-    bench.server.step(-3_600)
+    bench.server.setClock(-3_600)
     const again = await Promise.all(names.map((name) => acquireOrThrow(pruning, name, 'b')))
     expect(Math.min(...again)).toBeGreaterThan(Math.max(...pruned))
     expect(await store.acquire(makeAcquireRequest(held, 'b'))).toMatchObject({ because: 'held' })
@@ -384,7 +386,7 @@ describe('the clock of the server', () => {
     }
     expect([...tokens].sort((a, b) => a - b)).toEqual(tokens)
     expect(new Set(tokens).size).toBe(tokens.length)
-    bench.server.step(0)
+    bench.server.setClock(0)
   })
 })
 
@@ -392,10 +394,10 @@ describe('a binary log', () => {
   const bench = MysqlFixture.forSuite({ args: ['--log-bin', '--binlog-format=STATEMENT', '--server-id=1'] })
 
   it('the format STATEMENT is refused with advice, MIXED works, and a read-only server is named', async () => {
-    const error = await expectRejection(bench.store().acquire(makeAcquireRequest(uniqueName(), 'a')))
+    const error = await expectRejection(bench.createStore().acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/binlog_format is STATEMENT/) })
     await bench.sharedPool.query("SET GLOBAL binlog_format = 'MIXED'")
-    const store = bench.store({}, bench.pool())
+    const store = bench.createStore({}, bench.createPool())
     const keys = [uniqueName(), uniqueName(), uniqueName()]
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
@@ -403,7 +405,7 @@ describe('a binary log', () => {
     await bench.sharedPool.query("GRANT ALL ON test.* TO app@'%'")
     await bench.sharedPool.query('SET GLOBAL read_only = 1')
     const refused = await expectRejection(
-      bench.store({}, bench.pool({ user: 'app' })).acquire(makeAcquireRequest(uniqueName(), 'a')),
+      bench.createStore({}, bench.createPool({ user: 'app' })).acquire(makeAcquireRequest(uniqueName(), 'a')),
     )
     expect(refused).toMatchObject({ outcome: 'none', message: expect.stringMatching(/replica or read-only/) })
   })

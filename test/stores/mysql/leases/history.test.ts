@@ -1,13 +1,13 @@
 // Compares the stored procedures with the protocol in TypeScript.
 import { describe, it } from 'vitest'
-import { sameAsProtocol } from '../../shared/histories.js'
+import { expectMatchesMemoryStore } from '../../shared/histories.js'
 import { MysqlFixture } from '../harness.js'
 
 describe('the procedures in the database', () => {
   const bench = MysqlFixture.forSuite({ args: ['--innodb-flush-log-at-trx-commit=0'] })
 
   it('give the same answers as protocol/protocol.ts in random histories', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     await store.install()
     const age = [
       'UPDATE holdfast_lease SET granted_us = granted_us - ?, expires_us = expires_us - ?, reserved_us = IF(reserved_us = 0, 0, reserved_us - ?)',
@@ -22,6 +22,6 @@ describe('the procedures in the database', () => {
         await bench.sharedPool.query(`${sql} WHERE lease_key IN (?)`, [...us, keys.map((key) => Buffer.from(key))])
       }
     }
-    await sameAsProtocol(store, passes, 60)
+    await expectMatchesMemoryStore(store, passes, 60)
   })
 })

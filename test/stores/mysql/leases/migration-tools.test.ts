@@ -2,15 +2,15 @@
 import type { RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { FILTERED, migrate, type Tool } from '../../shared/sql/migration-tools.js'
+import { IGNORE_HOLDFAST_TABLES, type MigrationTool, runMigrationTool } from '../../shared/sql/migration-tools.js'
 import { acquireOrThrow, MysqlFixture, uniqueName } from '../harness.js'
 
 describe.runIf(process.env.HOLDFAST_SOAK)('on MySQL', () => {
   const bench = MysqlFixture.forSuite()
 
-  it.each<[Tool, string, object, boolean]>([
+  it.each<[MigrationTool, string, object, boolean]>([
     ['drizzle-kit push', 'their own', {}, true],
-    ['drizzle-kit push', 'the same', FILTERED, true],
+    ['drizzle-kit push', 'the same', IGNORE_HOLDFAST_TABLES, true],
     ['synchronize of TypeORM', 'their own', {}, true],
     ['synchronize of TypeORM', 'the same', {}, true],
     ['dropSchema of TypeORM', 'their own', {}, true],
@@ -21,13 +21,13 @@ describe.runIf(process.env.HOLDFAST_SOAK)('on MySQL', () => {
       const shop = uniqueName('shop')
       const database = place === 'the same' ? shop : uniqueName('own')
       for (const name of new Set([shop, database])) await bench.sharedPool.query(`CREATE DATABASE ${name}`)
-      const store = mysqlStore(bench.pool(), { database })
+      const store = mysqlStore(bench.createPool(), { database })
       await acquireOrThrow(store, 'report', 'first').finally(() => store.close())
       await mysqlFence({ database }).install(bench.sharedPool)
       const tables = async (name: string, pattern: string) =>
         (await bench.sharedPool.query<RowDataPacket[]>(`SHOW TABLES FROM ${name} LIKE ?`, [pattern]))[0].length
       const before = await tables(database, 'holdfast%')
-      const output = await migrate(tool, `mysql://root@127.0.0.1:${bench.server.port}/${shop}`, settings)
+      const output = await runMigrationTool(tool, `mysql://root@127.0.0.1:${bench.server.port}/${shop}`, settings)
       expect(await tables(shop, 'notes'), output).toBe(1)
       expect((await tables(database, 'holdfast%')) === before).toBe(survives)
     },

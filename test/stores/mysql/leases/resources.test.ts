@@ -14,8 +14,8 @@ async function status(name: string): Promise<number> {
 it('after many keys and waits, MySQL holds few connections and prepared statements', async () => {
   await expectBoundedResources({
     // Each connection prepares its own copy of a statement, so the size of the pools decides the total.
-    open: () => bench.store({}, bench.pool({ connectionLimit: 1 })),
-    count: async () => ({
+    createStore: () => bench.createStore({}, bench.createPool({ connectionLimit: 1 })),
+    countResources: async () => ({
       connections: await status('Threads_connected'),
       preparedStatements: await status('Prepared_stmt_count'),
     }),

@@ -13,8 +13,8 @@ import { createLeases } from '../../../../src/index.js'
 import { checkVersion } from '../../../../src/stores/mysql/driver/mysql2.js'
 import { type MysqlPool, type MysqlStore, mysqlSchema, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { freePort, isMysql, waitUntil } from '../../../servers/mysql.js'
-import { lateClock } from '../../../servers/waiting.js'
-import { expire } from '../../shared/sql/timing.js'
+import { createLateClock } from '../../../servers/waiting.js'
+import { expireLease } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,
   expectRejection,
@@ -49,7 +49,7 @@ describe('arguments', () => {
       expect(() => mysqlStore(pool as Pool)).toThrow(message)
       expect(() => mysqlStore(pool as Pool)).toThrow(InvalidArgumentError)
     }
-    await acquireOrThrow(bench.store({}, callbacks.promise() as unknown as Pool), uniqueName(), 'a')
+    await acquireOrThrow(bench.createStore({}, callbacks.promise() as unknown as Pool), uniqueName(), 'a')
     await acquireOrThrow(mysqlStore(callbacks), uniqueName(), 'a')
     const wrapped: MysqlPool = { pool: bench.sharedPool.pool }
     await acquireOrThrow(mysqlStore(wrapped), uniqueName(), 'a')
@@ -60,7 +60,7 @@ describe('arguments', () => {
   })
 
   it('invalid options are refused', () => {
-    const pool = bench.pool()
+    const pool = bench.createPool()
     const wrong: [object, RegExp][] = [
       [{ table: '' }, /table must be a valid MySQL name/],
       [{ table: 'a\0b' }, /table must be a valid MySQL name/],
@@ -74,9 +74,9 @@ describe('arguments', () => {
   })
 
   it('a claim that is longer than its column is refused', async () => {
-    const error = await expectRejection(bench.store().acquire(makeAcquireRequest(uniqueName(), 'x'.repeat(256))))
+    const error = await expectRejection(bench.createStore().acquire(makeAcquireRequest(uniqueName(), 'x'.repeat(256))))
     expect(error).toBeInstanceOf(InvalidArgumentError)
-    await acquireOrThrow(bench.store(), uniqueName(), 'x'.repeat(255))
+    await acquireOrThrow(bench.createStore(), uniqueName(), 'x'.repeat(255))
   })
 
   it('server versions without the required features are refused', () => {
@@ -120,7 +120,7 @@ describe('sessions', () => {
   }
   for (const [name, settings] of Object.entries(sessions)) {
     it(`the store works and does not change the session: ${name}`, async () => {
-      const pool = bench.pool({ connectionLimit: 3 })
+      const pool = bench.createPool({ connectionLimit: 3 })
       pool.on('connection', (connection) => {
         const raw = connection as unknown as { query(sql: string): void }
         for (const sql of settings) raw.query(sql)
@@ -132,7 +132,7 @@ describe('sessions', () => {
         @@innodb_lock_wait_timeout, @@completion_type`
       const read = async () => (await pool.query<RowDataPacket[]>(look))[0][0]
       const before = await read()
-      const store = bench.store({}, pool)
+      const store = bench.createStore({}, pool)
       const key = `${uniqueName()} 'ä"\\\u{1F600}`
       const token = await acquireOrThrow(store, key, 'a', { holder: 'é\u{1F600}' })
       await acquireOrThrow(store, key, 'a')
@@ -146,7 +146,11 @@ describe('sessions', () => {
         { is: 'renewed', ttlMs: HOUR_MS },
         { is: 'renewed', ttlMs: HOUR_MS },
       ])
-      expect(await bench.store().inspect(key)).toMatchObject({ key, claim: 'a', waiters: [{ holder: 'holder of b' }] })
+      expect(await bench.createStore().inspect(key)).toMatchObject({
+        key,
+        claim: 'a',
+        waiters: [{ holder: 'holder of b' }],
+      })
       expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       await store.withdraw(key, 'c')
       expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'granted' })
@@ -156,7 +160,7 @@ describe('sessions', () => {
         const back = 'UPDATE holdfast_lease SET token = token - 7200000000 WHERE lease_key = ?' // as if it had been granted two hours ago
         await bench.sharedPool.query(back, [Buffer.from(`${key}d`)])
         await acquireOrThrow(store, `${key}d`, claim)
-        expect((await bench.store().inspect(`${key}d`))?.remainingMs).toBeGreaterThan(HOUR_MS / 2)
+        expect((await bench.createStore().inspect(`${key}d`))?.remainingMs).toBeGreaterThan(HOUR_MS / 2)
       }
       const keys: string[] = []
       for await (const record of store.list({ prefix: key })) keys.push(record.key)
@@ -166,8 +170,8 @@ describe('sessions', () => {
   }
 
   it('a connection with an open transaction is refused, and the transaction not changed', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
-    const store = bench.store({}, pool)
+    const pool = bench.createPool({ connectionLimit: 1 })
+    const store = bench.createStore({}, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     await pool.query('CREATE TABLE IF NOT EXISTS mine (n INT)')
@@ -183,8 +187,8 @@ describe('sessions', () => {
   })
 
   it.skipIf(isMysql)('when the fast path gets such a connection, the lease is acquired over another one', async () => {
-    const pool = bench.pool({ connectionLimit: 1 })
-    const store = bench.store({}, pool)
+    const pool = bench.createPool({ connectionLimit: 1 })
+    const store = bench.createStore({}, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     await store.release(makeGrant(key, 'a'))
@@ -196,13 +200,13 @@ describe('sessions', () => {
     })
     await pool.query('START TRANSACTION')
     await store.acquire(makeAcquireRequest(key, 'b')) // destroys the connection, which rolls the transaction back
-    expect(await bench.store().inspect(key)).toMatchObject({ claim: 'b', state: 'held' })
+    expect(await bench.createStore().inspect(key)).toMatchObject({ claim: 'b', state: 'held' })
   })
 })
 
 describe('tables and rights', () => {
   it('when creating the tables takes too long, the call rejects with a temporary error and the next one works', async () => {
-    const store = bench.store({ table: uniqueName('late'), clock: lateClock() })
+    const store = bench.createStore({ table: uniqueName('late'), clock: createLateClock() })
     const error = await expectRejection(store.acquire(makeAcquireRequest('k', 'a')))
     expect(error).toMatchObject({
       outcome: 'none',
@@ -215,13 +219,13 @@ describe('tables and rights', () => {
   it('a listing reads only the rows of its prefix, which may be as long as a key', async () => {
     const table = uniqueName('listed')
     const keys = ['a:', 'a:'.padEnd(512, 'x'), 'a:\u{10ffff}']
-    for (const key of keys) await acquireOrThrow(bench.store({ table }), key, 'a')
+    for (const key of keys) await acquireOrThrow(bench.createStore({ table }), key, 'a')
     const others = Array.from({ length: 2_000 }, (_, n) => [`b:${n}`, 2 ** 52])
     await bench.sharedPool.query(`INSERT INTO ${table} (lease_key, token) VALUES ?`, [others])
-    const pool = bench.pool({ connectionLimit: 1 })
+    const pool = bench.createPool({ connectionLimit: 1 })
     for (const prefix of keys) {
       const listed: string[] = []
-      for await (const { key } of bench.store({ table }, pool).list({ prefix })) listed.push(key)
+      for await (const { key } of bench.createStore({ table }, pool).list({ prefix })) listed.push(key)
       expect(listed).toEqual(keys.filter((key) => key.startsWith(prefix)))
     }
     const [counters] = await pool.query("SHOW SESSION STATUS LIKE 'Handler_read%next'")
@@ -238,21 +242,21 @@ describe('tables and rights', () => {
   it('database and table may have any name', async () => {
     // In a procedure MySQL takes no name with both a backtick and a letter beyond ASCII.
     const options = { database: "our `leases`'s", table: isMysql ? 'Ünd "die\' Tabelle' : 'Ünd "die` Tabelle' }
-    const [one, two] = [bench.store(options), bench.store({ ...options, table: 'another' })]
+    const [one, two] = [bench.createStore(options), bench.createStore({ ...options, table: 'another' })]
     const key = uniqueName()
     await acquireOrThrow(one, key, 'a')
     await acquireOrThrow(two, key, 'b')
     expect(await one.inspect(key)).toMatchObject({ claim: 'a' })
-    expect(await one.serverId()).toBe(await bench.store(options).serverId())
+    expect(await one.serverId()).toBe(await bench.createStore(options).serverId())
     expect(await one.serverId()).not.toBe(await two.serverId())
-    await bench.pool().query("DROP DATABASE `our ``leases``'s`")
+    await bench.createPool().query("DROP DATABASE `our ``leases``'s`")
     await acquireOrThrow(one, key, 'a') // created again
   })
 
   // A Node process takes some 50 MB, and far more time to start than a pool.
   const processes = process.env.HOLDFAST_SOAK === '1' && freemem() > 4 * 2 ** 30 ? 50 : 5
   it('50 pools in several processes that start at the same time create the tables, and each key has one holder', async () => {
-    await bench.pool().query('CREATE DATABASE bare')
+    await bench.createPool().query('CREATE DATABASE bare')
     const program = fileURLToPath(new URL('worker.mjs', import.meta.url))
     const url = `mysql://root@127.0.0.1:${bench.server.port}/bare`
     const workers: ChildProcess[] = []
@@ -276,8 +280,8 @@ describe('tables and rights', () => {
 
   it('a deadlock is retried within the call, twice in a row', async () => {
     const table = uniqueName('loses')
-    const pool = bench.pool({ connectionLimit: 1 })
-    const store = bench.store({ table }, pool)
+    const pool = bench.createPool({ connectionLimit: 1 })
+    const store = bench.createStore({ table }, pool)
     await store.install()
     // An AUTO_INCREMENT counter is not rolled back: the first two writes fail.
     await pool.query('CREATE TABLE tries (id INT AUTO_INCREMENT PRIMARY KEY)')
@@ -303,27 +307,29 @@ describe('tables and rights', () => {
   })
 
   it('with migrate: false the error names mysqlSchema, whose SQL can run twice, and a user needs few rights', async () => {
-    const root = bench.pool({ multipleStatements: true })
+    const root = bench.createPool({ multipleStatements: true })
     const table = uniqueName('by_hand')
     const sql = mysqlSchema({ table })
     const run = () => root.query(sql.replaceAll(/DELIMITER \/\/\n|\nDELIMITER ;/g, '').replaceAll('END//', 'END;'))
     const user = uniqueName('user')
     await root.query(`CREATE USER ${user}@'%'`)
     await root.query(`GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON test.* TO ${user}@'%'`)
-    const pool = bench.pool({ user })
+    const pool = bench.createPool({ user })
     const early = await expectRejection(
-      bench.store({ table, migrate: false }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
+      bench.createStore({ table, migrate: false }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
     )
     expect(early).toMatchObject({
       outcome: 'none',
       permanent: true,
       message: expect.stringMatching(/`holdfast schema mysql --table \w+` prints, or the SQL from mysqlSchema\(\)/),
     })
-    const unable = await expectRejection(bench.store({ table }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')))
+    const unable = await expectRejection(
+      bench.createStore({ table }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
+    )
     expect(unable).toMatchObject({ outcome: 'none', message: expect.stringMatching(/CREATE ROUTINE/) })
     await run()
     await run()
-    const store = bench.store({ table, migrate: false }, pool)
+    const store = bench.createStore({ table, migrate: false }, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     await store.release(makeGrant(key, 'a'))
@@ -331,9 +337,9 @@ describe('tables and rights', () => {
   })
 
   it('a refused login, a missing database or table, and missing rights end a wait at once', async () => {
-    const root = bench.pool()
+    const root = bench.createPool()
     const table = uniqueName('permanent')
-    await bench.store({ table }).install()
+    await bench.createStore({ table }).install()
     const [guarded, reader, caller] = [uniqueName('guarded'), uniqueName('reader'), uniqueName('caller')]
     await root.query(`CREATE USER ${guarded}@'%' IDENTIFIED BY 'right'`)
     await root.query(`CREATE USER ${reader}@'%'`)
@@ -341,12 +347,12 @@ describe('tables and rights', () => {
     await root.query(`CREATE USER ${caller}@'%'`)
     await root.query(`GRANT SELECT, EXECUTE ON test.* TO ${caller}@'%'`)
     const troubles: readonly (readonly [number, MysqlStore])[] = [
-      [1045, bench.store({}, bench.pool({ user: guarded, password: 'wrong' }))],
-      [1044, bench.store({}, bench.pool({ user: guarded, password: 'right' }))],
-      [1049, bench.store({}, bench.pool({ database: 'nosuch' }))],
-      [1305, bench.store({ table: uniqueName('missing'), migrate: false })],
-      [1370, bench.store({ table }, bench.pool({ user: reader }))],
-      [1142, bench.store({ table }, bench.pool({ user: caller }))],
+      [1045, bench.createStore({}, bench.createPool({ user: guarded, password: 'wrong' }))],
+      [1044, bench.createStore({}, bench.createPool({ user: guarded, password: 'right' }))],
+      [1049, bench.createStore({}, bench.createPool({ database: 'nosuch' }))],
+      [1305, bench.createStore({ table: uniqueName('missing'), migrate: false })],
+      [1370, bench.createStore({ table }, bench.createPool({ user: reader }))],
+      [1142, bench.createStore({ table }, bench.createPool({ user: caller }))],
     ]
     for (const [errno, store] of troubles) {
       const leases = createLeases({ store })
@@ -357,30 +363,30 @@ describe('tables and rights', () => {
   })
 
   it('an unreachable server and a read-only one are temporary errors', async () => {
-    const down = await expectRejection(bench.store({}, bench.pool({ port: await freePort() })).inspect('k'))
+    const down = await expectRejection(bench.createStore({}, bench.createPool({ port: await freePort() })).inspect('k'))
     const user = uniqueName('user')
-    await bench.pool().query(`CREATE USER ${user}@'%'`)
-    await bench.pool().query(`GRANT ALL ON test.* TO ${user}@'%'`)
-    await bench.store().install()
-    await bench.pool().query('SET GLOBAL read_only = 1')
+    await bench.createPool().query(`CREATE USER ${user}@'%'`)
+    await bench.createPool().query(`GRANT ALL ON test.* TO ${user}@'%'`)
+    await bench.createStore().install()
+    await bench.createPool().query('SET GLOBAL read_only = 1')
     const replica = await expectRejection(
-      bench.store({}, bench.pool({ user })).acquire(makeAcquireRequest(uniqueName(), 'a')),
+      bench.createStore({}, bench.createPool({ user })).acquire(makeAcquireRequest(uniqueName(), 'a')),
     )
-    await bench.pool().query('SET GLOBAL read_only = 0')
+    await bench.createPool().query('SET GLOBAL read_only = 0')
     expect(down).toMatchObject({ permanent: false, outcome: 'none' })
     expect(replica).toMatchObject({ permanent: false, outcome: 'none', cause: { errno: 1290 } })
   })
 
   it('a token beyond 2^53 - 1 is refused instead of rounded', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const [full, wrong, good] = [uniqueName(), uniqueName(), uniqueName()]
     for (const key of [full, wrong, good]) {
       await acquireOrThrow(store, key, 'a')
       await store.release(makeGrant(key, 'a'))
     }
     const set = 'UPDATE holdfast_lease SET token = ? WHERE lease_key = ?'
-    await bench.pool().query(set, ['9007199254740991', full])
-    await bench.pool().query(set, ['9007199254740993', wrong])
+    await bench.createPool().query(set, ['9007199254740991', full])
+    await bench.createPool().query(set, ['9007199254740993', wrong])
     const answers = await Promise.allSettled(
       [full, good, wrong].map((key) => store.acquire(makeAcquireRequest(key, 'b'))),
     )
@@ -393,7 +399,7 @@ describe('tables and rights', () => {
   })
 
   it('pruning deletes free keys, and tokens go on rising', async () => {
-    const store = bench.store({ table: uniqueName('pruned') })
+    const store = bench.createStore({ table: uniqueName('pruned') })
     const keys = Array.from({ length: 1_200 }, () => uniqueName())
     // On a busy machine, the last of 1,200 concurrent calls would time out.
     async function inRounds<T>(all: string[], call: (key: string) => Promise<T>) {
@@ -411,7 +417,7 @@ describe('tables and rights', () => {
 
   it('pruning keeps a key with a waiter or an ended claim, a locked row, and a token ahead of the clock', async () => {
     const table = uniqueName('prunes')
-    const store = bench.store({ table })
+    const store = bench.createStore({ table })
     await acquireOrThrow(store, 'waited for', 'one')
     await store.acquire(makeAcquireRequest('waited for', 'two', { queue: { pollMs: HOUR_MS } }))
     await acquireOrThrow(store, 'ahead', 'one', { tokenFloor: 9e15 })
@@ -423,14 +429,14 @@ describe('tables and rights', () => {
     expect(await acquireOrThrow(store, 'ahead', 'two')).toBe(9e15 + 1)
     expect(await acquireOrThrow(store, 'another', 'one')).toBeLessThan(9e15)
     await store.release(makeGrant('another', 'one'))
-    const lock = await lockRow(bench.pool(), 'another', table)
+    const lock = await lockRow(bench.createPool(), 'another', table)
     expect(await store.prune({ olderThanMs: 0 })).toBe(0)
     await lock.end()
     expect(await store.prune({ olderThanMs: 0 })).toBe(1)
   })
 
   it('a batch gives the same answers as single operations: ended, revoked, expired, held, with a waiter', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const keys = [uniqueName(), uniqueName(), uniqueName()]
     const all = <T>(ask: (key: string) => Promise<T>) => Promise.all(keys.map(ask))
     const renewed = async () => (await store.renew(keys.map((key) => ({ key, claim: 'b', ttlMs: HOUR_MS })))) as unknown
@@ -446,7 +452,7 @@ describe('tables and rights', () => {
     await all((key) => store.release(makeGrant(key, 'b')))
     await all((key) => acquireOrThrow(store, key, 'd'))
     await all((key) => store.acquire(makeAcquireRequest(key, 'e', { queue: { pollMs: HOUR_MS } })))
-    await all((key) => expire(store, key, 'd'))
+    await all((key) => expireLease(store, key, 'd'))
     for (const answer of await all((key) => store.release(makeGrant(key, 'd'))))
       expect(answer).toMatchObject({ is: 'lost' })
     for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'f'))))
@@ -470,11 +476,11 @@ describe('tables and rights', () => {
   })
 
   it('a locked row does not delay the other keys of its batch', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const keys = Array.from({ length: 30 }, () => uniqueName())
     for (const key of keys) await acquireOrThrow(store, key, 'a')
     const [locked = '', ...others] = keys
-    const lock = await lockRow(bench.pool(), locked)
+    const lock = await lockRow(bench.createPool(), locked)
     const outcomes = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
     expect(outcomes.map(({ is }) => is)).toEqual(['unknown', ...others.map(() => 'renewed')])
     const waits = store.release(makeGrant(locked, 'a'))

@@ -3,8 +3,8 @@ import { readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
-import { limitCases } from '../../shared/sql/limit-cases.js'
-import { continueLeases, continueRecords, storedGrant } from '../../shared/sql/version-1.js'
+import { defineLimitTests } from '../../shared/sql/limit-cases.js'
+import { expectGoldenLeasesUsable, expectGoldenRecordsUsable, readGoldenGrant } from '../../shared/sql/version-1.js'
 import { acquireOrThrow, expectRejection, MysqlFixture, uniqueName } from '../harness.js'
 
 const bench = MysqlFixture.forSuite()
@@ -17,7 +17,7 @@ const KEEP_KEYS = { retentionMs: 100 * 365 * 86_400_000 }
 
 it.each(['unchanged', 'after install()'])('leases, fences and idempotency records of version 1, %s', async (how) => {
   const { pool } = await version1()
-  const store = bench.store({ ...KEEP_KEYS, migrate: false }, pool)
+  const store = bench.createStore({ ...KEEP_KEYS, migrate: false }, pool)
   const records = mysqlRecords(pool, { migrate: false })
   const fence = mysqlFence()
   if (how !== 'unchanged') {
@@ -26,7 +26,7 @@ it.each(['unchanged', 'after install()'])('leases, fences and idempotency record
     await fence.install(pool)
   }
 
-  const grant = await storedGrant(store)
+  const grant = await readGoldenGrant(store)
   const admit = async (token: number, claim: string) => {
     const tx = await pool.getConnection()
     try {
@@ -43,30 +43,30 @@ it.each(['unchanged', 'after install()'])('leases, fences and idempotency record
   const lower = pool.query('UPDATE reports SET fence = ?', [grant.token - 1])
   expect(await expectRejection(lower)).toMatchObject({ message: expect.stringMatching(/stale token/) })
 
-  await continueLeases(store)
-  await continueRecords(records)
+  await expectGoldenLeasesUsable(store)
+  await expectGoldenRecordsUsable(records)
 })
 
 async function version1() {
   const database = uniqueName('version1')
   await bench.sharedPool.query(`CREATE DATABASE ${database}`)
-  await bench.pool({ database, multipleStatements: true, connectionLimit: 1 }).query(golden)
+  await bench.createPool({ database, multipleStatements: true, connectionLimit: 1 }).query(golden)
   async function storeWith(rights: string) {
     await bench.sharedPool.query(`CREATE USER ${database} IDENTIFIED BY 'secret'`)
     await bench.sharedPool.query(`GRANT ${rights} ON ${database}.* TO ${database}`)
-    return bench.store(KEEP_KEYS, bench.pool({ database, user: database, password: 'secret' }))
+    return bench.createStore(KEEP_KEYS, bench.createPool({ database, user: database, password: 'secret' }))
   }
-  return { pool: bench.pool({ database }), storeWith }
+  return { pool: bench.createPool({ database }), storeWith }
 }
 
 const RIGHTS = 'SELECT, INSERT, UPDATE, DELETE, EXECUTE'
 
-limitCases(async () => {
+defineLimitTests(async () => {
   const { pool, storeWith } = await version1()
   return {
-    store: (options) => bench.store({ ...KEEP_KEYS, ...options }, pool),
-    restrictedStore: () => storeWith(RIGHTS),
-    rows: async (sql) => (await pool.query(sql))[0] as unknown[],
+    createStore: (options) => bench.createStore({ ...KEEP_KEYS, ...options }, pool),
+    createRestrictedStore: () => storeWith(RIGHTS),
+    queryRows: async (sql) => (await pool.query(sql))[0] as unknown[],
     revoke: (force) => pool.query(`CALL holdfast_lease_v1_revoke('k', ${force}, 60000)`),
   }
 })

@@ -3,14 +3,14 @@ import { expect, it, onTestFinished } from 'vitest'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { counted, NatsFixture } from '../harness.js'
+import { countRequests, NatsFixture } from '../harness.js'
 
 const ask = (key: string) => ({ key, claim: key, holder: 'h', ttlMs: 600_000 })
 
 it('a listing that the server does not end stops a second after a key has arrived twice', async () => {
   const bench = await NatsFixture.start()
-  onTestFinished(() => bench.stop())
-  const bucket = await bench.bucket('busy')
+  onTestFinished(() => bench.close())
+  const bucket = await bench.createBucket('busy')
   const writer = natsStore(bucket)
   await writer.acquire(ask('first'))
   const arrived: string[] = []
@@ -28,7 +28,7 @@ it('a listing that the server does not end stops a second after a key has arrive
   const clock = new VirtualClock()
   const listed = (async () => {
     const found: string[] = []
-    for await (const { key } of natsStore({ ...counted(bucket).kv, keys }, { clock }).list()) found.push(key)
+    for await (const { key } of natsStore({ ...countRequests(bucket).kv, keys }, { clock }).list()) found.push(key)
     return found
   })()
   await waitUntil('the existing key', () => arrived.length === 1)

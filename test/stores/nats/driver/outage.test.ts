@@ -7,8 +7,8 @@ import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { optionsOnPage } from '../../page-options.js'
-import { NatsFixture, revocableLogin } from '../harness.js'
+import { readDocumentedOptions } from '../../page-options.js'
+import { NatsFixture, startRevocableLogin } from '../harness.js'
 
 /** What the client tries when `maxReconnectAttempts` is not given. */
 const DEFAULT_ATTEMPTS = 10
@@ -17,14 +17,14 @@ let bench: NatsFixture
 beforeAll(async () => {
   bench = await NatsFixture.start()
 })
-afterAll(() => bench?.stop())
+afterAll(() => bench?.close())
 
 /**
  * Leases over a connection that has met more refusals than the client bears by default, and whose server can be reached
  * again.
  */
 async function afterOutage(bucket: string, options: { maxReconnectAttempts?: number }) {
-  const proxy = await bench.proxy()
+  const proxy = await bench.startProxy()
   const quick = { reconnectTimeWait: 5, reconnectJitter: 0 }
   const connection = await connect({ servers: `127.0.0.1:${proxy.port}`, ...quick, ...options })
   const leases = createLeases({ store: natsStore(await new Kvm(connection).create(bucket)) })
@@ -55,10 +55,10 @@ it.each(['docs/stores/nats.md', 'src/stores/nats/leases/store.ts'])(
 )
 
 it('with the options of the docs, a connection works again after the server has refused its login several times', async () => {
-  const login = await revocableLogin(bench.server, onTestFinished)
+  const login = await startRevocableLogin(bench.server, onTestFinished)
   const quick = { reconnectTimeWait: 5, reconnectJitter: 0 }
   const connection = await connect({
-    ...optionsOnPage('nats', 'connect'),
+    ...readDocumentedOptions('nats', 'connect'),
     ...quick,
     servers: `127.0.0.1:${login.port}`,
   })
@@ -82,8 +82,8 @@ it('a client that has given up after an outage fails each acquire at once, with 
 })
 
 it('a call on a half-open connection fails with the option that replaces such connections', async () => {
-  const proxy = await bench.proxy()
-  const store = await bench.store('silent', proxy.port)
+  const proxy = await bench.startProxy()
+  const store = await bench.createStore('silent', proxy.port)
   proxy.halfOpen('server')
   await expect(store.inspect('k')).rejects.toThrow(
     /the bucket still exists.*its own connection, with pingInterval: 3000 and maxReconnectAttempts: -1/,

@@ -26,7 +26,7 @@ it.each([
 describe('three servers of the installed version', () => {
   let servers: NatsServer[] = []
   beforeAll(async () => {
-    servers = await NatsServer.cluster()
+    servers = await NatsServer.startCluster()
   })
   afterAll(() => Promise.all(servers.map((server) => server.stop())))
 

@@ -8,8 +8,8 @@ import { createLeases, type LeaseEvent, type Leases } from '../../../../src/inde
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/redis.js'
-import { counted, NatsFixture } from '../harness.js'
-import { naiveElector } from './naive.js'
+import { countRequests, NatsFixture } from '../harness.js'
+import { createNaiveElector } from './naive.js'
 
 const TTL_MS = 60_000
 const CALL_MS = 2_500
@@ -23,7 +23,7 @@ beforeAll(async () => {
 })
 afterAll(async () => {
   await Promise.all(clients.map((client) => client.close({ drainMs: 0 }).catch(() => {})))
-  await bench?.stop()
+  await bench?.close()
 })
 
 const fresh = () => `case${++buckets}`
@@ -40,15 +40,15 @@ function client(store: Parameters<typeof createLeases>[0]['store'], options: obj
 describe.concurrent('between a server and its clients', () => {
   it('after an acquire whose response is lost, the next client acquires long before the ttl', async () => {
     const [mine, plain] = [fresh(), fresh()]
-    const proxy = await bench.proxy()
-    const near = client(await bench.store(mine, proxy.port)).leases
-    const far = await bench.store(mine)
-    const naive = naiveElector(await bench.bucket(plain, {}, proxy.port), 'a', NAIVE_MS)
+    const proxy = await bench.startProxy()
+    const near = client(await bench.createStore(mine, proxy.port)).leases
+    const far = await bench.createStore(mine)
+    const naive = createNaiveElector(await bench.createBucket(plain, {}, proxy.port), 'a', NAIVE_MS)
     await (await near.acquire('k', { callTimeoutMs: 20_000 })).release() // and so it knows what stands there
     proxy.swallowReplies()
     const lost = near.acquire('k', { waitMs: 0 }).catch((error) => error)
-    const turn = naive.turn()
-    const there = await bench.bucket(plain)
+    const turn = naive.tryAcquireOrRenew()
+    const there = await bench.createBucket(plain)
     await waitUntil('the grant', async () => (await far.inspect('k'))?.state === 'held')
     await waitUntil('the key', () => there.get('k'))
     expect(await lost).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
@@ -60,44 +60,44 @@ describe.concurrent('between a server and its clients', () => {
     await next.release()
 
     // The naive lock holds the key without knowing it, and blocks all clients for ever.
-    expect(await naive.turn()).toBe(false)
-    expect(await naiveElector(there, 'b', TTL_MS).turn()).toBe(false)
+    expect(await naive.tryAcquireOrRenew()).toBe(false)
+    expect(await createNaiveElector(there, 'b', TTL_MS).tryAcquireOrRenew()).toBe(false)
     expect((await there.get('k'))?.string()).toBe('a')
   })
 
   it('renewals that take longer than their interval never overlap: no conflict, no loss', async () => {
-    const proxy = await bench.proxy()
-    const { kv, asked } = counted(await bench.bucket(fresh(), {}, proxy.port))
+    const proxy = await bench.startProxy()
+    const { kv, asked } = countRequests(await bench.createBucket(fresh(), {}, proxy.port))
     const { leases, count } = client(natsStore(kv), { renewEveryMs: 100, callTimeoutMs: 30_000 })
     const lease = await leases.acquire('k')
-    const naive = naiveElector(await bench.bucket(fresh()), 'naive', TTL_MS)
-    await naive.turn()
+    const naive = createNaiveElector(await bench.createBucket(fresh()), 'naive', TTL_MS)
+    await naive.tryAcquireOrRenew()
     proxy.slow(350, 'toClient')
     await Promise.all([lease.renew(), lease.renew()])
     await waitUntil('renewals', () => count('renewed') >= 5)
     proxy.heal()
-    expect([count('lost'), count('renewal-failed'), asked.writesAtOnce]).toEqual([0, 0, 1])
+    expect([count('lost'), count('renewal-failed'), asked.maxConcurrentWrites]).toEqual([0, 0, 1])
     expect(lease.held).toBe(true)
     await lease.release()
 
-    await Promise.all([naive.turn(), naive.turn()]) // an interval that does not wait
+    await Promise.all([naive.tryAcquireOrRenew(), naive.tryAcquireOrRenew()]) // an interval that does not wait
     expect(naive.losses).toBe(1) // against itself
   })
 
   it('a lease survives a short outage and a lost response to a renewal', async () => {
-    const proxy = await bench.proxy()
-    const { leases, count } = client(await bench.store(fresh(), proxy.port), { renewEveryMs: 500 })
+    const proxy = await bench.startProxy()
+    const { leases, count } = client(await bench.createStore(fresh(), proxy.port), { renewEveryMs: 500 })
     const lease = await leases.acquire('k')
     const plain = fresh()
-    const naive = naiveElector(await bench.bucket(plain, {}, proxy.port), 'naive', NAIVE_MS)
-    const there = await bench.bucket(plain)
-    await waitUntil('the naive lead', () => naive.turn())
+    const naive = createNaiveElector(await bench.createBucket(plain, {}, proxy.port), 'naive', NAIVE_MS)
+    const there = await bench.createBucket(plain)
+    await waitUntil('the naive lead', () => naive.tryAcquireOrRenew())
     for (const fault of [() => proxy.hang(), () => proxy.refuse(), () => proxy.swallowReplies()]) {
       const before = count('renewal-failed')
       fault()
       proxy.cut()
       await waitUntil('a renewal that failed', () => count('renewal-failed') > before)
-      if (naive.leads) await naive.turn()
+      if (naive.isLeader) await naive.tryAcquireOrRenew()
       proxy.cut()
       proxy.heal()
       const renewed = count('renewed')
@@ -105,8 +105,8 @@ describe.concurrent('between a server and its clients', () => {
     }
     expect([lease.held, count('lost')]).toEqual([true, 0])
     await lease.release()
-    expect([naive.leads, naive.losses]).toEqual([false, 1])
-    expect(await naive.turn()).toBe(false) // although the key names it
+    expect([naive.isLeader, naive.losses]).toEqual([false, 1])
+    expect(await naive.tryAcquireOrRenew()).toBe(false) // although the key names it
     expect((await there.get('k'))?.string()).toBe('naive')
   })
 })
@@ -120,7 +120,7 @@ it('a server that has lost its JetStream for a while is reported as such, never 
   const again = async (config: string) => {
     await own.kill()
     writeFileSync(file, config)
-    await own.begin()
+    await own.startProcess()
     await waitUntil('the connection', () =>
       connection.flush().then(
         () => true,
@@ -130,12 +130,12 @@ it('a server that has lost its JetStream for a while is reported as such, never 
   }
   try {
     const bucket = await new Kvm(connection).create('leases', { replicas: 1 })
-    const { kv, asked } = counted(bucket)
+    const { kv, asked } = countRequests(bucket)
     const holder = client(natsStore(bucket), { renewEveryMs: 500 })
     const lease = await holder.leases.acquire('held')
     const store = natsStore(kv)
     await store.inspect('k')
-    const naive = naiveElector(bucket, 'naive', TTL_MS)
+    const naive = createNaiveElector(bucket, 'naive', TTL_MS)
     await again(whole.replace(/^jetstream.*$/m, ''))
     const before = asked.reads + asked.writes
     const waits = Array.from({ length: 5 }, (_, i) =>
@@ -150,7 +150,7 @@ it('a server that has lost its JetStream for a while is reported as such, never 
       message: expect.stringMatching(/JetStream is not responding.*the bucket still exists/),
     })
     const answers: boolean[] = []
-    for (let turn = 0; turn < 50; turn++) answers.push(await naive.turn()) // as often as it is called, without backoff
+    for (let turn = 0; turn < 50; turn++) answers.push(await naive.tryAcquireOrRenew()) // as often as it is called, without backoff
     expect(answers).toEqual(answers.map(() => false)) // the same as when another has it
 
     await again(whole)
@@ -182,8 +182,8 @@ it('a right that is missing ends a wait at once, with what is missing; the naive
       permanent: true,
       message: expect.stringMatching(/allow the user to publish/),
     })
-    const naive = naiveElector(bucket, 'naive', TTL_MS)
-    for (let turn = 0; turn < 5; turn++) expect(await naive.turn()).toBe(false) // It fails silently for ever.
+    const naive = createNaiveElector(bucket, 'naive', TTL_MS)
+    for (let turn = 0; turn < 5; turn++) expect(await naive.tryAcquireOrRenew()).toBe(false) // It fails silently for ever.
     await reader.close()
     await expect(leases.acquire('k', { waitMs: Number.POSITIVE_INFINITY })).rejects.toMatchObject({ permanent: true })
     await leases.close({ drainMs: 0 }).catch(() => {})

@@ -14,7 +14,7 @@ describe('nats, three servers', () => {
   let servers: NatsServer[] = []
   const connections: NatsConnection[] = []
   beforeAll(async () => {
-    servers = await NatsServer.cluster()
+    servers = await NatsServer.startCluster()
   })
   afterAll(async () => {
     for (const connection of connections) await connection.close().catch(() => {})
@@ -57,7 +57,7 @@ describe('nats, three servers', () => {
       await waitUntil('the loss', () => lease.signal.aborted)
       expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     } finally {
-      await keeper.begin()
+      await keeper.startProcess()
     }
     const next = await waitUntil('the next grant', async () => {
       const answer = await store.acquire(ask).catch(() => undefined)
@@ -103,7 +103,7 @@ describe('nats, three servers', () => {
     await grown('terms')
     for (const server of [others[0] as NatsServer, keeper, ...(SOAK ? [keeper] : [])]) {
       await server.kill()
-      await server.begin()
+      await server.startProcess()
       await grown('terms after a restart')
     }
     ended.abort()
@@ -129,7 +129,7 @@ describe('nats, three servers', () => {
       expect(lease.held).toBe(true)
     } finally {
       two?.thaw()
-      await one?.begin()
+      await one?.startProcess()
     }
     await lease.release()
     await client.close()

@@ -8,14 +8,14 @@ import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { realSleep } from '../../../servers/redis.js'
 import { CALL_TIMEOUT_MS } from '../../../testing/conformance/long-timeouts.js'
-import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { defineServerConformanceTests } from '../../../testing/conformance/on-server.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 
 vi.setConfig({ maxConcurrency: 40 })
 
 const topologies = [
   { name: 'one server', start: async () => [await NatsServer.start()] },
-  ...(process.env.HOLDFAST_SOAK === '1' ? [{ name: 'three servers', start: () => NatsServer.cluster() }] : []),
+  ...(process.env.HOLDFAST_SOAK === '1' ? [{ name: 'three servers', start: () => NatsServer.startCluster() }] : []),
 ]
 
 for (const { name, start } of topologies) {
@@ -29,13 +29,13 @@ for (const { name, start } of topologies) {
       connection = await connect({ servers: servers.map(({ url }) => url) })
       kvm = new Kvm(jetstream(connection, { timeout: CALL_TIMEOUT_MS }))
       // Cases run side by side, and pruning is for all of a bucket: so each has one of its own.
-      for (const { id } of ownConformance) buckets.push(await kvm.create(id, { replicas: 1 }))
+      for (const { id } of extendedConformance) buckets.push(await kvm.create(id, { replicas: 1 }))
     })
     afterAll(async () => {
       await connection?.close()
       await Promise.all(servers.map((server) => server.stop()))
     })
-    conformanceOnServer({
+    defineServerConformanceTests({
       name: `nats, ${name}`,
       create() {
         const bucket = buckets.pop() as NatsKv

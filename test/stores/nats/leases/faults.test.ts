@@ -7,8 +7,8 @@ import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type NatsKv, natsStore } from '../../../../src/stores/nats/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { waitUntil } from '../../../servers/redis.js'
-import { counted, NatsFixture } from '../harness.js'
-import { naiveLock } from './naive.js'
+import { countRequests, NatsFixture } from '../harness.js'
+import { createNaiveLock } from './naive.js'
 
 /** For leases that a test lets expire. */
 const TTL_MS = 1_500
@@ -19,7 +19,7 @@ let buckets = 0
 beforeAll(async () => {
   bench = await NatsFixture.start()
 })
-afterAll(() => bench?.stop())
+afterAll(() => bench?.close())
 
 const name = () => `b${++buckets}`
 const ask = (claim = systemRandom.claim(), holder = claim.slice(0, 4)) => ({ key: 'k', claim, holder, ttlMs: LONG_MS })
@@ -31,9 +31,9 @@ const token = (answer: unknown) => (answer as { token: number }).token
 describe('the network', () => {
   it.concurrent('an acquire, a renewal and a release whose replies are lost have their effect once, and are known after a repeat', async () => {
     const bucket = name()
-    const far = await bench.store(bucket)
-    const proxy = await bench.proxy()
-    const near = await bench.store(bucket, proxy.port)
+    const far = await bench.createStore(bucket)
+    const proxy = await bench.startProxy()
+    const near = await bench.createStore(bucket, proxy.port)
     await near.inspect('k')
     const mine = ask()
     proxy.swallowReplies()
@@ -72,9 +72,9 @@ describe('the network', () => {
     '%s whose reply is lost has its effect once, and is known after a repeat',
     async (_, operation, reported, stands) => {
       const bucket = name()
-      const far = await bench.store(bucket)
-      const proxy = await bench.proxy()
-      const near = await bench.store(bucket, proxy.port)
+      const far = await bench.createStore(bucket)
+      const proxy = await bench.startProxy()
+      const near = await bench.createStore(bucket, proxy.port)
       const mine = ask()
       const granted = token(await near.acquire(mine))
       const swallowed = proxy.counts.bytesSwallowed
@@ -98,9 +98,9 @@ describe('the network', () => {
 
   it.concurrent('a handover whose response is lost happens once, and its retry finds the grant', async () => {
     const bucket = name()
-    const far = await bench.store(bucket)
-    const proxy = await bench.proxy()
-    const near = await bench.store(bucket, proxy.port)
+    const far = await bench.createStore(bucket)
+    const proxy = await bench.startProxy()
+    const near = await bench.createStore(bucket, proxy.port)
     const [mine, next] = [ask(), ask()]
     const first = token(await near.acquire(mine))
     proxy.swallowReplies()
@@ -120,9 +120,9 @@ describe('the network', () => {
   /** Revokes a new holder through a proxy that swallows the responses from the revocation's write on. */
   async function revokeUnanswered(force: boolean) {
     const bucket = name()
-    const far = await bench.store(bucket)
-    const proxy = await bench.proxy()
-    const kv = await bench.bucket(bucket, {}, proxy.port)
+    const far = await bench.createStore(bucket)
+    const proxy = await bench.startProxy()
+    const kv = await bench.createBucket(bucket, {}, proxy.port)
     const near = natsStore(kv)
     const mine = ask()
     const granted = token(await far.acquire(mine))
@@ -162,10 +162,10 @@ describe('the network', () => {
 
   it.concurrent('an isolated holder stops before another client acquires, and follows when it is back', async () => {
     const bucket = name()
-    const proxy = await bench.proxy()
-    const holder = hastyClient(await bench.store(bucket, proxy.port))
-    const other = client(await bench.store(bucket))
-    const plain = naiveLock(await bench.bucket(name(), {}, proxy.port), 'a', TTL_MS, () => Date.now())
+    const proxy = await bench.startProxy()
+    const holder = hastyClient(await bench.createStore(bucket, proxy.port))
+    const other = client(await bench.createStore(bucket))
+    const plain = createNaiveLock(await bench.createBucket(name(), {}, proxy.port), 'a', TTL_MS, () => Date.now())
     await plain.acquire()
     const lease = await holder.acquire('k')
     let abortedMs = 0
@@ -194,7 +194,7 @@ describe('the network', () => {
   })
 
   it('a renewal that overlaps an earlier one of the same holder is no loss', async () => {
-    const store = await bench.store(name())
+    const store = await bench.createStore(name())
     const mine = ask()
     await store.acquire(mine)
     const outcomes = await Promise.all(Array.from({ length: 8 }, () => store.renew([mine])))
@@ -205,8 +205,8 @@ describe('the network', () => {
 describe('the server', () => {
   it('is killed and comes back with its data: the lease is held as before, an old revision is refused', async () => {
     const bucket = name()
-    const kv = await bench.bucket(bucket)
-    const store = await bench.store(bucket)
+    const kv = await bench.createBucket(bucket)
+    const store = await bench.createStore(bucket)
     const long = ask()
     const granted = await store.acquire(long)
     const before = (await kv.get('k'))?.revision ?? 0
@@ -215,9 +215,9 @@ describe('the server', () => {
     await expect(store.acquire(ask(), { timeoutMs: 300 }).then(({ is }) => is)).rejects.toMatchObject({
       code: 'STORE_ERROR',
     })
-    await bench.server.begin()
+    await bench.server.startProcess()
     // The server answers before its stream does.
-    const fresh = await waitUntil('the bucket', () => bench.store(bucket).catch(() => undefined))
+    const fresh = await waitUntil('the bucket', () => bench.createStore(bucket).catch(() => undefined))
     expect(await waitUntil('an answer', () => fresh.acquire(ask()).catch(() => undefined))).toMatchObject({
       is: 'held',
       token: token(granted),
@@ -236,10 +236,10 @@ describe('the server', () => {
 
   it('is killed and comes back while one waits: the watch goes on, and the release wakes the waiter (G8)', async () => {
     const bucket = name()
-    const far = await bench.store(bucket)
+    const far = await bench.createStore(bucket)
     const mine = ask()
     const granted = token(await far.acquire(mine))
-    const { kv } = counted(await bench.bucket(bucket))
+    const { kv } = countRequests(await bench.createBucket(bucket))
     let watches = 0
     const watch: NatsKv['watch'] = async (options) => {
       const entries = await kv.watch(options)
@@ -251,7 +251,7 @@ describe('the server', () => {
     const waiting = leases.acquire('k', { waitMs: 1_200_000, retry: () => 600_000 })
     await waitUntil('the watch', () => watches > 0)
     await bench.server.kill()
-    await bench.server.begin()
+    await bench.server.startProcess()
     await waitUntil('an answer', () => far.renew([mine]).catch(() => undefined))
     await far.release({ ...mine, token: granted })
     const lease = await waiting
@@ -261,9 +261,9 @@ describe('the server', () => {
 
   it('when the server hangs, the signal aborts by the deadline and no acquire answers "held" (G13)', async () => {
     const bucket = name()
-    const leases = hastyClient(await bench.store(bucket))
+    const leases = hastyClient(await bench.createStore(bucket))
     const lease = await leases.acquire('k')
-    const store = await bench.store(bucket)
+    const store = await bench.createStore(bucket)
     await bench.server.freeze()
     try {
       await waitUntil('the abort', () => lease.signal.aborted)
@@ -278,58 +278,58 @@ describe('the server', () => {
 describe('holders', () => {
   it('a process that has just started waits for a whole ttl, by its own clock, whatever the dead holder wrote', async () => {
     const bucket = name()
-    await (await bench.store(bucket)).acquire(ask())
+    await (await bench.createStore(bucket)).acquire(ask())
     // By the time of day of the new process, the lease has expired long ago.
     const clock = new VirtualClock({ wallMs: Date.now() + 2 * LONG_MS })
-    const first = await natsStore(await bench.bucket(bucket), { clock }).acquire(ask())
+    const first = await natsStore(await bench.createBucket(bucket), { clock }).acquire(ask())
     expect(first).toMatchObject({ is: 'held' })
     expect((first as { remainingMs: number }).remainingMs).toBeGreaterThanOrEqual(LONG_MS)
 
     // A lock that trusts the writer's clock takes the key from a live holder whose clock is behind.
-    const plain = await bench.bucket(name())
-    await naiveLock(plain, 'a', TTL_MS, () => Date.now() - 60_000).acquire()
-    expect(await naiveLock(plain, 'b', TTL_MS, () => Date.now()).acquire()).toBe(true)
+    const plain = await bench.createBucket(name())
+    await createNaiveLock(plain, 'a', TTL_MS, () => Date.now() - 60_000).acquire()
+    expect(await createNaiveLock(plain, 'b', TTL_MS, () => Date.now()).acquire()).toBe(true)
   })
 
   it('a waiter is woken when a dead holder has given no heartbeat for its ttl, with no message to wake it (G8)', async () => {
     const bucket = name()
-    await (await bench.store(bucket)).acquire({ ...ask(), ttlMs: TTL_MS })
-    const lease = await client(await bench.store(bucket)).acquire('k', { waitMs: 30_000 })
+    await (await bench.createStore(bucket)).acquire({ ...ask(), ttlMs: TTL_MS })
+    const lease = await client(await bench.createStore(bucket)).acquire('k', { waitMs: 30_000 })
     expect(lease.held).toBe(true)
     await lease.release()
   })
 
   it('two with one name are two claims: the second is refused', async () => {
     const bucket = name()
-    const [one, two] = [await bench.store(bucket), await bench.store(bucket)]
+    const [one, two] = [await bench.createStore(bucket), await bench.createStore(bucket)]
     expect(await one.acquire(ask(systemRandom.claim(), 'worker'))).toMatchObject({ is: 'granted' })
     expect(await two.acquire(ask(systemRandom.claim(), 'worker'))).toMatchObject({ is: 'held', holder: 'worker' })
 
-    const plain = await bench.bucket(name())
-    const named = () => naiveLock(plain, 'worker', 60_000, () => Date.now())
+    const plain = await bench.createBucket(name())
+    const named = () => createNaiveLock(plain, 'worker', 60_000, () => Date.now())
     expect([await named().acquire(), await named().acquire()]).toEqual([true, true])
   })
 
   it('one of many concurrent clients acquires a free key; a read-then-write lock admits several', async () => {
     const bucket = name()
-    const stores = await Promise.all(Array.from({ length: 8 }, () => bench.store(bucket)))
+    const stores = await Promise.all(Array.from({ length: 8 }, () => bench.createStore(bucket)))
     const answers = await Promise.all(stores.map((store) => store.acquire(ask())))
     expect(answers.filter(({ is }) => is === 'granted')).toHaveLength(1)
 
-    const plain = await bench.bucket(name())
+    const plain = await bench.createBucket(name())
     const taken = await Promise.all(
-      Array.from({ length: 8 }, (_, i) => naiveLock(plain, `n${i}`, 60_000, () => Date.now()).acquire()),
+      Array.from({ length: 8 }, (_, i) => createNaiveLock(plain, `n${i}`, 60_000, () => Date.now()).acquire()),
     )
     expect(taken.filter((got) => got).length).toBeGreaterThan(1)
   })
 
   it('a delete marker does not block the key', async () => {
-    const bucket = await bench.bucket(name())
+    const bucket = await bench.createBucket(name())
     await bucket.put('k', 'old')
     await bucket.delete('k')
     await bucket.put('p', 'old')
     await bucket.purge('p')
-    const store = await bench.store(`b${buckets}`)
+    const store = await bench.createStore(`b${buckets}`)
     expect(await store.acquire(ask())).toMatchObject({ is: 'granted' })
     expect(await store.acquire({ ...ask(), key: 'p' })).toMatchObject({ is: 'granted' })
   })

@@ -4,13 +4,13 @@ import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { isVersionOlder } from '../../../../src/cli/doctor/finding.js'
 import { systemRandom } from '../../../../src/core/random.js'
 import { type NatsKv, type NatsStore, natsStore } from '../../../../src/stores/nats/index.js'
-import { counted, NatsFixture } from '../harness.js'
+import { countRequests, NatsFixture } from '../harness.js'
 
 let bench: NatsFixture
 beforeAll(async () => {
   bench = await NatsFixture.start()
 })
-afterAll(() => bench?.stop())
+afterAll(() => bench?.close())
 
 const ask = (key: string) => ({ key, claim: systemRandom.claim(), holder: 'h', ttlMs: 60_000 })
 
@@ -18,8 +18,8 @@ type Limits = Partial<Record<'max_bytes' | 'max_msgs' | 'max_msgs_per_subject', 
 
 /** A bucket that takes so many bytes or messages. */
 async function limited(name: string, limits: Limits) {
-  const bucket = await bench.bucket(name)
-  const manager = await jetstreamManager(await bench.connection())
+  const bucket = await bench.createBucket(name)
+  const manager = await jetstreamManager(await bench.connect())
   await manager.streams.update(`KV_${name}`, limits)
   const messages = async () => (await bucket.status()).streamInfo.state.messages
   return { bucket, messages, store: natsStore(bucket) }
@@ -105,7 +105,7 @@ it.each([1, 5])(
       max_msgs_per_subject: history,
     })
     // nats-server 2.9 lets an entry grow by a few bytes, and 2.15 does not.
-    const version = (await bench.connection()).info?.version ?? ''
+    const version = (await bench.connect()).info?.version ?? ''
     const isRefused = history > 1 || !isVersionOlder(version, '2.15')
     if (isRefused) await expect(use()).rejects.toMatchObject(fullError('max_bytes'))
     if (isRefused || !isVersionOlder(version, '2.10')) expect(await store.prune()).toBeGreaterThan(0)
@@ -114,7 +114,7 @@ it.each([1, 5])(
 )
 
 it('prune() leaves a lease alone that is granted after its record was read', async () => {
-  const bucket = await bench.bucket('race')
+  const bucket = await bench.createBucket('race')
   const other = natsStore(bucket)
   const first = ask('k')
   await other.acquire(first)
@@ -137,7 +137,7 @@ it('prune() leaves a lease alone that is granted after its record was read', asy
 })
 
 it('prune() through a bucket that has only the documented methods deletes the names all the same', async () => {
-  const bucket = await bench.bucket('plain')
+  const bucket = await bench.createBucket('plain')
   const store = natsStore({
     get: (key) => bucket.get(key),
     put: (key, data, options) => bucket.put(key, data, options),
@@ -154,7 +154,7 @@ it('prune() through a bucket that has only the documented methods deletes the na
 })
 
 it('prune() deletes a name if the purge fails, and rejects if the delete fails too', async () => {
-  const bucket = await bench.bucket('unpurged')
+  const bucket = await bench.createBucket('unpurged')
   const store = natsStore(bucket)
   const request = ask('k')
   await store.acquire(request)
@@ -169,7 +169,7 @@ it('prune() deletes a name if the purge fails, and rejects if the delete fails t
 })
 
 it('a reading of the clock writes nothing if the server tells its time, and rejects after a timeout', async () => {
-  const { kv, asked } = counted(await bench.bucket('clock_told'))
+  const { kv, asked } = countRequests(await bench.createBucket('clock_told'))
   const status = await kv.status()
   const streamInfo = { ...status.streamInfo, ts: '2026-01-01T00:00:00.123456789Z' }
   const told = natsStore({ ...kv, status: async () => Object.create(status, { streamInfo: { value: streamInfo } }) })

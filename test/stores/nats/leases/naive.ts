@@ -10,7 +10,7 @@ export interface NaiveLock {
   readonly actsAsHolder: boolean
 }
 
-export function naiveLock(kv: KV, name: string, ttlMs: number, nowMs: () => number): NaiveLock {
+export function createNaiveLock(kv: KV, name: string, ttlMs: number, nowMs: () => number): NaiveLock {
   let actsAsHolder = false
   const look = async () => {
     const entry = await kv.get('k')
@@ -40,14 +40,14 @@ export function naiveLock(kv: KV, name: string, ttlMs: number, nowMs: () => numb
 
 export interface NaiveElector {
   /** Acquires or renews. Every error counts as "held by another client". */
-  turn(): Promise<boolean>
-  readonly leads: boolean
+  tryAcquireOrRenew(): Promise<boolean>
+  readonly isLeader: boolean
   /** How often it gave up what it had. */
   readonly losses: number
 }
 
 /** A lock that creates the key and renews over the revision of its last write, but never reads the holder. */
-export function naiveElector(kv: KV, who: string, timeoutMs: number): NaiveElector {
+export function createNaiveElector(kv: KV, who: string, timeoutMs: number): NaiveElector {
   let revision = 0
   let leads = false
   let losses = 0
@@ -61,7 +61,7 @@ export function naiveElector(kv: KV, who: string, timeoutMs: number): NaiveElect
     return Promise.race([asked, late]).finally(() => stop())
   }
   return {
-    async turn() {
+    async tryAcquireOrRenew() {
       try {
         revision = await within(leads ? kv.update('k', who, revision) : kv.create('k', who))
         leads = true
@@ -71,7 +71,7 @@ export function naiveElector(kv: KV, who: string, timeoutMs: number): NaiveElect
       }
       return leads
     },
-    get leads() {
+    get isLeader() {
       return leads
     },
     get losses() {

@@ -5,8 +5,8 @@ import { connect } from '@nats-io/transport-node'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../../src/index.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
-import { Address } from '../../../servers/address.js'
-import { json, NatsServer } from '../../../servers/nats.js'
+import { ServerProxy } from '../../../servers/address.js'
+import { NatsServer, readMonitoringEndpoint } from '../../../servers/nats.js'
 import { expectBoundedResources } from '../../shared/resources.js'
 
 let server: NatsServer
@@ -38,9 +38,11 @@ async function keysIn(store: LeaseStore, prefix = ''): Promise<string[]> {
 it('after many keys and waits, NATS holds few consumers and subscriptions', async () => {
   const { consumers } = await open('workload')
   await expectBoundedResources({
-    open: async () => (await open('workload')).store,
-    async count() {
-      const connections = (await json(server.httpPort, 'connz'))?.connections as { subscriptions: number }[]
+    createStore: async () => (await open('workload')).store,
+    async countResources() {
+      const connections = (await readMonitoringEndpoint(server.httpPort, 'connz'))?.connections as {
+        subscriptions: number
+      }[]
       return {
         consumers: await consumers(),
         subscriptions: connections.reduce((sum, one) => sum + one.subscriptions, 0),
@@ -61,7 +63,7 @@ it.each(['closed', 'failed'])('a watch deletes its consumer when it has %s', asy
 })
 
 it('a listing ends although the deletion of its consumer gets no response', async () => {
-  const address = await Address.of(server)
+  const address = await ServerProxy.start(server)
   onTestFinished(() => address.stop())
   const { store, consumers } = await open('stalled', { port: address.port })
   await store.acquire(held)

@@ -30,7 +30,7 @@ interface Write {
   readonly by: string
 }
 
-export interface Found {
+export interface RaceResult {
   readonly version: string
   rounds: number
   leaderChanges: number
@@ -42,16 +42,16 @@ export interface Found {
   forks: number
 }
 
-export interface Race {
+export interface RaceOptions {
   readonly forMs: number
   /** Whether the leader of the bucket steps down, is killed or hangs meanwhile, again and again. */
   readonly changesLeader: boolean
   /** Ends the race before its time. */
-  readonly isDecided?: (found: Found) => boolean
+  readonly isDecided?: (found: RaceResult) => boolean
 }
 
-export async function raceOverRevisions({ forMs, changesLeader, isDecided }: Race): Promise<Found> {
-  const servers = await NatsServer.cluster()
+export async function raceOverRevisions({ forMs, changesLeader, isDecided }: RaceOptions): Promise<RaceResult> {
+  const servers = await NatsServer.startCluster()
   const connections: NatsConnection[] = []
   const open = async (server: NatsServer) => {
     const reconnect = { reconnectTimeWait: 50, maxReconnectAttempts: -1, pingInterval: 1_000, maxPingOut: 2 }
@@ -63,7 +63,7 @@ export async function raceOverRevisions({ forMs, changesLeader, isDecided }: Rac
   try {
     const control = await Promise.all(servers.map(open))
     const version = control[0]?.info?.version ?? ''
-    const found: Found = { version, rounds: 0, leaderChanges: 0, severalWinners: 0, lost: 0, forks: 0 }
+    const found: RaceResult = { version, rounds: 0, leaderChanges: 0, severalWinners: 0, lost: 0, forks: 0 }
     const options = { replicas: 3, history: 64 }
     await waitUntil('the bucket', () =>
       kvOf(control[0] as NatsConnection)
@@ -97,7 +97,7 @@ export async function raceOverRevisions({ forMs, changesLeader, isDecided }: Rac
 /**
  * All writers write over the newest revision at the same moment, again and again. Gives the writes that were confirmed.
  */
-async function race(writers: readonly KV[], key: string, isOver: () => boolean, found: Found): Promise<Write[]> {
+async function race(writers: readonly KV[], key: string, isOver: () => boolean, found: RaceResult): Promise<Write[]> {
   const confirmed: Write[] = []
   let over = 0
   for (let round = 0; round < ROUNDS_PER_KEY && !isOver(); round++) {
@@ -142,7 +142,7 @@ async function logOf(kv: KV, key: string): Promise<Write[]> {
 }
 
 /** Each write has to be over the one before it, and each confirmed write has to be there. */
-function check(log: readonly Write[], confirmed: readonly Write[], found: Found): void {
+function check(log: readonly Write[], confirmed: readonly Write[], found: RaceResult): void {
   for (const [i, write] of log.entries()) if (write.over !== (log[i - 1]?.revision ?? 0)) found.forks++
   const has = new Set(log.map(({ revision, by }) => `${revision} ${by}`))
   for (const { revision, by } of confirmed) if (!has.has(`${revision} ${by}`)) found.lost++
@@ -187,12 +187,12 @@ class Leaders {
     await this.#other(before)
   }
 
-  async changeUntil(isOver: () => boolean, found: Found): Promise<void> {
+  async changeUntil(isOver: () => boolean, found: RaceResult): Promise<void> {
     const ways = [
       async (before: NatsServer) => {
         await before.kill()
         await this.#other(before)
-        await before.begin()
+        await before.startProcess()
       },
       async (before: NatsServer) => {
         await before.freeze()

@@ -9,7 +9,7 @@ import { natsStore } from '../../../../src/stores/nats/index.js'
 import { fromBucketKey, toBucketKey } from '../../../../src/stores/nats/leases/names.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/redis.js'
-import { counted, NatsFixture } from '../harness.js'
+import { countRequests, NatsFixture } from '../harness.js'
 
 const ask = (key: string, claim = systemRandom.claim()) => ({ key, claim, holder: `holder ${claim}`, ttlMs: 30_000 })
 
@@ -18,20 +18,20 @@ describe('on a server', () => {
   beforeAll(async () => {
     bench = await NatsFixture.start()
   })
-  afterAll(() => bench?.stop())
+  afterAll(() => bench?.close())
 
   it.each([
     ['age', { ttl: 60_000 }, /deletes entries after 60000 ms.*: set its ttl to 0$/],
     ['memory', { storage: 'memory' }, /in memory/],
     ['small', { maxValueSize: 512 }, /512 bytes/],
   ])('a bucket that would break a promise is refused at the first call: %s', async (name, options, message) => {
-    const store = natsStore(await bench.bucket(name, options))
+    const store = natsStore(await bench.createBucket(name, options))
     await expect(store.acquire(ask('k'))).rejects.toThrow(message)
     await expect(store.acquire(ask('k'))).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
   it('a lease longer than half of what the bucket remembers is refused before it is written', async () => {
-    const bucket = await bench.bucket('aged', { ttl: 2 * 86_400_000 })
+    const bucket = await bench.createBucket('aged', { ttl: 2 * 86_400_000 })
     const store = natsStore(bucket)
     const long = { ...ask('k'), ttlMs: 86_400_001 }
     await expect(store.acquire(long)).rejects.toMatchObject({
@@ -43,7 +43,7 @@ describe('on a server', () => {
   })
 
   it('a bucket with history, or with a long max_age, keeps every promise and is taken', async () => {
-    const store = natsStore(await bench.bucket('history', { history: 5, ttl: 3 * 86_400_000 }))
+    const store = natsStore(await bench.createBucket('history', { history: 5, ttl: 3 * 86_400_000 }))
     const first = ask('k')
     const granted = await store.acquire(first)
     expect(granted).toMatchObject({ is: 'granted' })
@@ -53,7 +53,7 @@ describe('on a server', () => {
   })
 
   it('names that a bucket does not take, or takes for a pattern, are leases of their own', async () => {
-    const bucket = await bench.bucket('names')
+    const bucket = await bench.createBucket('names')
     const store = natsStore(bucket)
     const names = ['a b', 'a.b', 'a.*', 'a.>', '>', '.a', 'a.', '{', 'é', '😀', 'a\nb', 'user:42']
     for (const name of names) expect(await store.acquire(ask(name))).toMatchObject({ is: 'granted' })
@@ -64,13 +64,13 @@ describe('on a server', () => {
   })
 
   it('a key is missing if the client throws "no message found" instead of returning null', async () => {
-    const { kv } = counted(await bench.bucket('missing'))
+    const { kv } = countRequests(await bench.createBucket('missing'))
     const get = () => Promise.reject(Object.assign(new Error('no message found'), { code: 10_037 }))
     expect(await natsStore({ ...kv, get }).inspect('k')).toBeNull()
   })
 
   it('a token beyond 2^53 - 1 is refused', async () => {
-    const { kv } = counted(await bench.bucket('huge'))
+    const { kv } = countRequests(await bench.createBucket('huge'))
     const store = natsStore(kv)
     await store.acquire(ask('k'))
     const stored = JSON.parse(new TextDecoder().decode((await kv.get('k'))?.value))
@@ -79,7 +79,7 @@ describe('on a server', () => {
   })
 
   it('a value that Holdfast did not write is left alone and reported', async () => {
-    const bucket = await bench.bucket('foreign')
+    const bucket = await bench.createBucket('foreign')
     await bucket.put('k', 'something else')
     const store = natsStore(bucket)
     await expect(store.acquire(ask('k'))).rejects.toThrow(/did not write/)
@@ -93,14 +93,14 @@ describe('on a server', () => {
   })
 
   it('5,000 free keys that are asked for at once are all granted', async () => {
-    const leases = createLeases({ store: natsStore(await bench.bucket('many')) })
+    const leases = createLeases({ store: natsStore(await bench.createBucket('many')) })
     const granted = await Promise.all(Array.from({ length: 5_000 }, (_, i) => leases.acquire(`k${i}`)))
     expect(granted.every((lease) => lease.held)).toBe(true)
     await leases.close({ drainMs: 0 }).catch(() => {})
   })
 
   it('another process replaces a lease of ten years, and a stale replacement is refused', async () => {
-    const [one, other] = [await bench.store('years'), await bench.store('years')]
+    const [one, other] = [await bench.createStore('years'), await bench.createStore('years')]
     const request = (claim: string) => ({ key: 'k', claim, holder: 'h', ttlMs: 3_650 * 86_400_000, meta: claim })
     await one.acquire(request('a'))
     expect(await other.acquire({ ...request('b'), replaces: 'a' })).toMatchObject({ is: 'granted' })
@@ -109,7 +109,7 @@ describe('on a server', () => {
   })
 
   it('a closed connection is reported, with what to do, and nothing was done', async () => {
-    const connection = await bench.connection()
+    const connection = await bench.connect()
     const store = natsStore(await new Kvm(connection).create('closed'))
     await store.acquire(ask('before'))
     await connection.close()
@@ -121,7 +121,7 @@ describe('on a server', () => {
   })
 
   it('a token is the sequence of its grant, and rises over pruning', async () => {
-    const bucket = await bench.bucket('tokens')
+    const bucket = await bench.createBucket('tokens')
     const store = natsStore(bucket)
     const first = ask('k')
     const one = await store.acquire(first)
@@ -136,7 +136,7 @@ describe('on a server', () => {
   })
 
   it('a stale cached record does not fail the renewal of a lease that was granted elsewhere (G3)', async () => {
-    const bucket = await bench.bucket('passed')
+    const bucket = await bench.createBucket('passed')
     const [here, there] = [natsStore(bucket), natsStore(bucket)]
     const first = ask('k')
     await here.acquire(first)
@@ -147,7 +147,7 @@ describe('on a server', () => {
   })
 
   it('a write whose answer is lost is read back in the same call', async () => {
-    const bucket = await bench.bucket('readback')
+    const bucket = await bench.createBucket('readback')
     let lost = 0
     const store = natsStore({
       get: (key) => bucket.get(key),
@@ -168,7 +168,7 @@ describe('on a server', () => {
   })
 
   it('a pair costs two writes, a renewal one; only a key that this process has not seen is read, once', async () => {
-    const { kv, asked } = counted(await bench.bucket('economy'))
+    const { kv, asked } = countRequests(await bench.createBucket('economy'))
     const store = natsStore(kv)
     const counts = () => [asked.reads, asked.writes]
     for (let pair = 1; pair <= 3; pair++) {

@@ -1,16 +1,16 @@
 // The entries that commit 8c1611f stored in a NATS bucket work with this version.
 import { it, onTestFinished } from 'vitest'
 import { natsStore } from '../../../../src/stores/nats/index.js'
-import { expectLeases, sampleOf } from '../../shared/versioned/upgrade.js'
+import { expectGoldenLeasesUsable, readGoldenSample } from '../../shared/versioned/upgrade.js'
 import { NatsFixture } from '../harness.js'
 
 it('leases that version 0.1.0 stored in NATS are read back', async () => {
-  const { stored, expected } = sampleOf<{ key: string; value: string; revision: number }>('nats')
+  const { stored, expected } = readGoldenSample<{ key: string; value: string; revision: number }>('nats')
   const bench = await NatsFixture.start()
-  onTestFinished(() => bench.stop())
-  const bucket = await bench.bucket('stored')
+  onTestFinished(() => bench.close())
+  const bucket = await bench.createBucket('stored')
   // Tokens are revisions, so each entry is rewritten until it has its original one.
   let latest = 0
   for (const { key, value, revision } of stored) while (latest < revision) latest = await bucket.put(key, value)
-  await expectLeases(natsStore(bucket), expected)
+  await expectGoldenLeasesUsable(natsStore(bucket), expected)
 })

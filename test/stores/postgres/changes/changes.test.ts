@@ -6,16 +6,20 @@ import type { ChangedRow } from '../../../../src/cache/index.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { openCache, range } from '../../../cache/helpers.js'
-import { LASTING, useServers, type World } from '../../../cache/patterns/world.js'
+import { type CacheFixture, NO_EXPIRY, useServers } from '../../../cache/patterns/fixture.js'
 import { SOAK } from '../../../runner/soak.js'
 import { RedisCluster, redisCli } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { pgPool } from '../clients.js'
+import { createPgPool } from '../clients.js'
 
 const newWorld = useServers()
 
-async function following(world: World, from: 'triggers' | 'replication' = 'triggers', cache = world.newCache()) {
-  const items = cache.namespace('items', { ...LASTING, load: world.load })
+async function following(
+  world: CacheFixture,
+  from: 'triggers' | 'replication' = 'triggers',
+  cache = world.openCache(),
+) {
+  const items = cache.namespace('items', { ...NO_EXPIRY, load: world.load })
   const source = postgresChanges(world.pool, { from })
   const follower = await cache.follow(source, { items: (row) => items.invalidate(row.id) })
   return {
@@ -59,7 +63,7 @@ describe.each(['triggers', 'replication'] as const)('postgresChanges from %s', (
       alter table ${table} alter note set storage external`)
     const rows: ChangedRow[] = []
     const changes = postgresChanges(sql, { from, schema: "o'wn", table: 'Chan"ges' })
-    await world.newCache().follow(changes, { 'My app.it\'s "$holdfast$ \\': (row) => rows.push(row) })
+    await world.openCache().follow(changes, { 'My app.it\'s "$holdfast$ \\': (row) => rows.push(row) })
     const note = '"\n😀 12345678901234567890\\'.repeat(60_000)
     await world.pool.query(`insert into ${table} values (9007199254740993, 7, true, '["a"]', 'NaN', $1)`, [note])
     await world.pool.query(`update ${table} set org_id = null`)
@@ -139,7 +143,7 @@ describe('logical replication', () => {
   it('holds a change back while its commit waits for a synchronous standby', async () => {
     const world = await newWorld()
     // Only the writer waits, so that the follower's own commits cannot hide a missing check.
-    const pool = pgPool(world.url, { options: '-c synchronous_commit=local' })
+    const pool = createPgPool(world.url, { options: '-c synchronous_commit=local' })
     onTestFinished(() => pool.end())
     const log = await (postgresChanges(pool, { from: 'replication' }) as ChangeSourceBackend).open(['items'])
     const position = await log.end()
@@ -223,8 +227,8 @@ describe('logical replication', () => {
 describe('the position of a follower', () => {
   it('stays behind when Redis goes back to a backup in the middle of a batch', async () => {
     const world = await newWorld()
-    const cache = world.newCache()
-    const items = cache.namespace('items', { ...LASTING, load: world.load })
+    const cache = world.openCache()
+    const items = cache.namespace('items', { ...NO_EXPIRY, load: world.load })
     let backup: [string, string][] = []
     await cache.follow(postgresChanges(world.pool), {
       async items(row) {
@@ -256,7 +260,7 @@ describe('the position of a follower', () => {
     expect(await world.count('holdfast_changes_log where number > 0')).toBe(2)
     expect((await log.read(current))?.changes).toHaveLength(2)
     const later = await following(world)
-    expect([await later.items.get(1), later.cache.types()]).toEqual([1, ['changes-lost']])
+    expect([await later.items.get(1), later.cache.eventTypes()]).toEqual([1, ['changes-lost']])
   })
 
   it('goes back when the epoch of a Redis Cluster changes, as it does in a failover', async () => {
@@ -285,7 +289,7 @@ describe('setup', () => {
       create role anon login; create role app login; grant all on items to anon, app;
       alter default privileges grant select, insert, delete on tables to anon, app`)
     const as = (role: string) => {
-      const pool = pgPool(world.url.replace('postgres@', `${role}@`))
+      const pool = createPgPool(world.url.replace('postgres@', `${role}@`))
       onTestFinished(() => pool.end())
       return pool
     }

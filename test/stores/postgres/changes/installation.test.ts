@@ -6,17 +6,17 @@ import type { ChangedRow } from '../../../../src/cache/index.js'
 import { changeLogFindings } from '../../../../src/cli/stores/postgres/doctor-changes.js'
 import { SlotStream } from '../../../../src/stores/postgres/changes/stream.js'
 import { type PostgresChangesOptions, postgresChanges } from '../../../../src/stores/postgres/index.js'
-import { hurriedCache } from '../../../cache/follow/helpers.js'
-import { LASTING, useServers, type World } from '../../../cache/patterns/world.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { openCacheWithRepairControl } from '../../../cache/follow/helpers.js'
+import { type CacheFixture, NO_EXPIRY, useServers } from '../../../cache/patterns/fixture.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { pgPool } from '../clients.js'
+import { createPgPool } from '../clients.js'
 
 const newWorld = useServers()
 
-async function following({ pool, load }: World, options: PostgresChangesOptions = {}) {
-  const cache = hurriedCache()
-  const items = cache.namespace('items', { ...LASTING, load })
+async function following({ pool, load }: CacheFixture, options: PostgresChangesOptions = {}) {
+  const cache = openCacheWithRepairControl()
+  const items = cache.namespace('items', { ...NO_EXPIRY, load })
   const rows: ChangedRow[] = []
   const handlers = { items: (row: ChangedRow) => rows.push(row) && items.invalidate(row.id) }
   const follow = () => cache.follow(postgresChanges(pool, options), handlers)
@@ -26,23 +26,23 @@ async function following({ pool, load }: World, options: PostgresChangesOptions 
   return { cache, items, rows, follower, follow, until }
 }
 
-const openLog = ({ pool }: World, options: PostgresChangesOptions = {}, tables = ['items']) =>
+const openLog = ({ pool }: CacheFixture, options: PostgresChangesOptions = {}, tables = ['items']) =>
   (postgresChanges(pool, options) as ChangeSourceBackend).open(tables)
 
-async function begin({ pool }: World, sql: string) {
+async function begin({ pool }: CacheFixture, sql: string) {
   const connection = await pool.connect()
   onTestFinished(() => connection.release(true))
   await connection.query(`begin; ${sql}`)
   return connection
 }
 
-function as(world: World, role: string): World {
-  const pool = pgPool(world.url.replace('postgres@', `${role}@`))
+function as(world: CacheFixture, role: string): CacheFixture {
+  const pool = createPgPool(world.url.replace('postgres@', `${role}@`))
   onTestFinished(() => pool.end())
   return { ...world, pool }
 }
 
-const doctor = async ({ pool }: World) =>
+const doctor = async ({ pool }: CacheFixture) =>
   (await changeLogFindings(pool)).map(({ level, read }) => `${level}: ${read}`).join()
 
 /** The trigger function of the first version, which passes on each error. */
@@ -66,7 +66,7 @@ describe("the application's writes", () => {
     await until(1, 2)
     await world.pool.query('update items set n = 3')
     await until(1, 3)
-    expect(cache.types()).not.toContain('follow-failed')
+    expect(cache.eventTypes()).not.toContain('follow-failed')
   })
 
   it('do not wait for a locked log, and the cache is cleared after the unrecorded write has committed', async () => {
@@ -77,7 +77,7 @@ describe("the application's writes", () => {
     expect((await writer.query('show lock_timeout')).rows).toEqual([{ lock_timeout: '7s' }])
     await migration.query('rollback')
     cache.skipToRepair()
-    await waitUntil('the first clear', () => cache.types().includes('changes-lost'))
+    await waitUntil('the first clear', () => cache.eventTypes().includes('changes-lost'))
     expect(await items.get(1)).toBe(0)
     await writer.query('commit')
     cache.skipToRepair()
@@ -129,7 +129,7 @@ describe('the repair step', () => {
     const { cache, until } = await following(world, { from })
     await world.pool.query(migration)
     cache.skipToRepair()
-    await waitUntil('the report', () => cache.types().includes('changes-lost'))
+    await waitUntil('the report', () => cache.eventTypes().includes('changes-lost'))
     await until(1, 5)
     await world.pool.query('update items set n = 6')
     await until(1, 6)
@@ -208,13 +208,13 @@ describe('the repair step', () => {
       cache.skipToRepair()
       await until(1, n)
     }
-    expect(cache.types()).toContain('follow-failed')
+    expect(cache.eventTypes()).toContain('follow-failed')
   })
 
   it('clears the cache and names the column if a handler reads one that is not copied', async () => {
     const world = await newWorld()
-    const cache = hurriedCache()
-    const items = cache.namespace('items', { ...LASTING, load: world.load })
+    const cache = openCacheWithRepairControl()
+    const items = cache.namespace('items', { ...NO_EXPIRY, load: world.load })
     const rows: string[] = []
     const handler = (row: ChangedRow) => rows.push(JSON.stringify([row, row.unknown, row.id === 2 && row.n]))
     await cache.follow(postgresChanges(world.pool, { columns: { items: ['id'] } }), { items: handler })
@@ -316,7 +316,8 @@ const warningsIn = (printed: string[]) => printed.filter((line) => line.includes
 
 it('partitions, and children that have a copy of the trigger, get no warning', async () => {
   const [world, printed] = [await newWorld(), captureWarnings()]
-  const follow = () => hurriedCache().follow(postgresChanges(world.pool), { split: () => {}, copied: () => {} })
+  const follow = () =>
+    openCacheWithRepairControl().follow(postgresChanges(world.pool), { split: () => {}, copied: () => {} })
   await world.pool.query(`create table split (id int) partition by list (id); create table copied (id int);
     create table split_1 partition of split for values in (1)`)
   await (await follow()).close()
@@ -331,7 +332,7 @@ describe.each(['triggers', 'replication'] as const)('a table with child tables, 
     const [world, printed] = [await newWorld(), captureWarnings()]
     const parent = `parent_${from}` // Repeats of a warning are only counted, so each test has its own table.
     await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
-    const [cache, rows] = [hurriedCache(), [] as unknown[]]
+    const [cache, rows] = [openCacheWithRepairControl(), [] as unknown[]]
     await cache.follow(postgresChanges(world.pool, { from }), { [parent]: (row) => rows.push(row.id) })
     expect(warningsIn(printed)).toEqual([expect.stringMatching(`child tables of public.${parent} .*: old\\.`)])
     await world.pool.query(`insert into ${parent} values (1)`)
@@ -341,7 +342,7 @@ describe.each(['triggers', 'replication'] as const)('a table with child tables, 
   it('gets a warning at the next repair for a child that is added later', async () => {
     const [world, printed, parent] = [await newWorld(), captureWarnings(), `later_${from}`]
     await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
-    const cache = hurriedCache()
+    const cache = openCacheWithRepairControl()
     await cache.follow(postgresChanges(world.pool, { from }), { [parent]: () => {}, old: () => {} })
     expect(warningsIn(printed)).toEqual([])
     await world.pool.query('create table older () inherits (old)')
@@ -353,7 +354,7 @@ describe.each(['triggers', 'replication'] as const)('a table with child tables, 
     const [world, printed, rows] = [await newWorld(), captureWarnings(), [] as unknown[]]
     await world.pool.query('create table old () inherits (items); insert into old values (100)')
     const handler = (row: ChangedRow) => rows.push(row.id)
-    await hurriedCache().follow(postgresChanges(world.pool, { from }), { items: handler, old: handler })
+    await openCacheWithRepairControl().follow(postgresChanges(world.pool, { from }), { items: handler, old: handler })
     await world.pool.query('update items set n = 1 where id = 100')
     await waitUntil('the row', () => rows.includes(100))
     expect(warningsIn(printed)).toEqual([])

@@ -12,7 +12,7 @@ const bench = PostgresFixture.forSuite({ major: 18, settings: ['wal_level = logi
 let pool: pg.Pool
 
 beforeAll(() => {
-  pool = bench.pool()
+  pool = bench.createPool()
 })
 
 // The followed table `app.users` is a partition of a table in another schema.
@@ -110,7 +110,7 @@ it("a table stays with replication if only the follower's publication omits gene
 
 it('a follower starts while a migration has locked a table of another publication', async () => {
   await pool.query('create publication other for table app.orders')
-  const migration = await bench.session()
+  const migration = await bench.connect()
   onTestFinished(async () => void (await migration.query('rollback')))
   await migration.query('begin; alter table app.orders add note text')
   await open('triggers')
@@ -159,7 +159,7 @@ it('a lost slot is replaced only when the database accepts the record that clear
   await waitUntil('a free slot', () => has('pg_replication_slots where not active'))
   await pool.query('select pg_drop_replication_slot(slot_name) from pg_replication_slots')
   await pool.query('alter database postgres set default_transaction_read_only = on')
-  await expect(open('replication', bench.pool())).rejects.toThrow('default_transaction_read_only')
+  await expect(open('replication', bench.createPool())).rejects.toThrow('default_transaction_read_only')
   await bench.server.sql('begin read write; alter database postgres reset all; commit')
   expect(await has('pg_replication_slots')).toBe(false)
   expect(await updateAndRead(await open(), position)).toContain(null)

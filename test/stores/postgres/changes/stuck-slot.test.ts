@@ -7,8 +7,8 @@ import { ReplicationFeed } from '../../../../src/stores/postgres/changes/replica
 import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { clientKind } from '../clients.js'
-import { errorOf, PostgresFixture, uniqueName } from '../harness.js'
+import { getClientKind } from '../clients.js'
+import { captureError, PostgresFixture, uniqueName } from '../harness.js'
 
 const bench = PostgresFixture.forSuite({ major: 15, settings: ['wal_level = logical', 'max_replication_slots = 20'] })
 const SLOT = 'pg_replication_slots where database = current_database()'
@@ -18,9 +18,9 @@ async function followedDatabase(kind: 'pg' | 'postgres.js') {
   const name = uniqueName('stuck')
   await bench.server.sql(`create database ${name}`)
   const url = bench.server.url.replace(/postgres$/, name)
-  const pool = bench.pool({}, url)
+  const pool = bench.createPool({}, url)
   await pool.query('create table items (id int primary key); insert into items values (1)')
-  const { client } = bench.closing(clientKind(kind).open(url))
+  const { client } = bench.closeAfterSuite(getClientKind(kind).open(url))
   const log = await (postgresChanges(client, { from: 'replication' }) as ChangeSourceBackend).open(['items'])
   onTestFinished(() => log.release())
   const hasSlot = async (condition = 'true') =>
@@ -35,9 +35,9 @@ describe.each([
   it('is replaced after a restore, which clears the caches, and delivers changes again', async () => {
     const { url, pool, log, hasSlot } = await followedDatabase(kind)
     let position = await log.end()
-    const backup = execFileSync(bench.server.pathOf('pg_dump'), ['--clean', url])
-    execFileSync(bench.server.pathOf('psql'), ['-X', '-q', url], { input: backup, stdio: 'pipe' })
-    await waitUntil('the slot is dropped', async () => (await errorOf(log.read(position))) && !(await hasSlot()))
+    const backup = execFileSync(bench.server.programPath('pg_dump'), ['--clean', url])
+    execFileSync(bench.server.programPath('psql'), ['-X', '-q', url], { input: backup, stdio: 'pipe' })
+    await waitUntil('the slot is dropped', async () => (await captureError(log.read(position))) && !(await hasSlot()))
 
     await log.maintain()
     await pool.query('insert into items values (2)')
@@ -55,7 +55,7 @@ describe.each([
     const { pool, log, hasSlot } = await followedDatabase(kind)
     const position = await log.end()
     await pool.query('drop publication holdfast_changes; insert into items values (2)')
-    expect(String(await waitUntil('a failed read', () => errorOf(log.read(position))))).toContain(NO_PUBLICATION)
+    expect(String(await waitUntil('a failed read', () => captureError(log.read(position))))).toContain(NO_PUBLICATION)
     expect(await hasSlot()).toBe(true)
   })
 })
@@ -96,10 +96,10 @@ describe('a failed poll rethrows its error', () => {
   it('and keeps a slot that another process is reading', async () => {
     const { url, pool, failWith, hasSlot } = await beginPoll()
     const [{ slot_name }] = (await pool.query(`select slot_name from ${SLOT}`)).rows
-    const reader = await bench.pool({}, `${url}?replication=database`).connect()
+    const reader = await bench.createPool({}, `${url}?replication=database`).connect()
     onTestFinished(() => reader.release(true))
     const options = "proto_version '1', publication_names 'holdfast_changes'"
-    void errorOf(reader.query(`START_REPLICATION SLOT ${slot_name} LOGICAL 0/0 (${options})`))
+    void captureError(reader.query(`START_REPLICATION SLOT ${slot_name} LOGICAL 0/0 (${options})`))
     await waitUntil('an active slot', () => hasSlot('active'))
     await failWith('42704', NO_PUBLICATION)
     expect(await hasSlot()).toBe(true)

@@ -22,7 +22,9 @@ beforeAll(async () => {
   await bench.server.sql(`alter role postgres set transaction_timeout = 0;
     create role follower superuser login;
     create table items (id serial primary key, body text)`)
-  const log = await (postgresChanges(bench.pool(), { from: 'replication' }) as ChangeSourceBackend).open(['items'])
+  const log = await (postgresChanges(bench.createPool(), { from: 'replication' }) as ChangeSourceBackend).open([
+    'items',
+  ])
   await log.release()
 
   // For that role, these wrappers replace the built-in functions, and record the timeout under which they run.
@@ -60,7 +62,7 @@ async function setServerTimeout(timeout: string): Promise<void> {
 }
 
 it('a stream delivers a transaction that takes longer to read than transaction_timeout allows', async () => {
-  const pool = bench.pool({}, followerUrl())
+  const pool = bench.createPool({}, followerUrl())
   const stream = new SlotStream(createReplicationClient(pool) as PgClient, systemClock)
   onTestFinished(() => stream.close())
   expect(await stream.open(changeTables(pool))).toBe(true)

@@ -1,12 +1,12 @@
 // The advice for applications with an ORM, on Postgres.
 import { postgresFence, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { adviceCases } from '../../shared/sql/advice.js'
+import { defineAdviceTests } from '../../shared/sql/advice-cases.js'
 import { PostgresFixture } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
 
-adviceCases('postgres', {
-  place: () => ({ engine: 'postgres', url: bench.server.url }),
-  fence: (table) => postgresFence({ table }),
-  store: postgresStore,
+defineAdviceTests('postgres', {
+  ormOptions: () => ({ engine: 'postgres', url: bench.server.url }),
+  createFence: (table) => postgresFence({ table }),
+  createStore: postgresStore,
 })

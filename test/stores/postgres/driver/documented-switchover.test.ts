@@ -3,14 +3,14 @@ import pg from 'pg'
 import { expect, it, onTestFinished } from 'vitest'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { hasStandbys, PostgresServer, waitUntil } from '../../../servers/postgres.js'
-import { sectionWith } from '../../page-section.js'
-import { acquireOrThrow, errorOf, makeAcquireRequest } from '../harness.js'
+import { canStartStandby, PostgresServer, waitUntil } from '../../../servers/postgres.js'
+import { readDocSection } from '../../page-section.js'
+import { acquireOrThrow, captureError, makeAcquireRequest } from '../harness.js'
 
-const steps = sectionWith('stores/postgres.md', 'alter database NAME').replaceAll('NAME', 'postgres')
+const steps = readDocSection('stores/postgres.md', 'alter database NAME').replaceAll('NAME', 'postgres')
 const [retireOldPrimary = '', ...prepareNewPrimary] = steps.match(/(?<=`)[^`]*alter database postgres[^`]*/g) ?? []
 
-it.skipIf(!hasStandbys)('after the documented switchover, only the promoted standby grants locks', async () => {
+it.skipIf(!canStartStandby)('after the documented switchover, only the promoted standby grants locks', async () => {
   const primary = await PostgresServer.start()
   onTestFinished(() => primary.stop())
   const standby = await PostgresServer.start({ standbyOf: { primary, name: 'standby' } })
@@ -28,7 +28,7 @@ it.skipIf(!hasStandbys)('after the documented switchover, only the promoted stan
   await primary.sql(`select pg_terminate_backend(pid) from pg_stat_activity
     where datname = current_database() and pid <> pg_backend_pid()`)
   await waitUntil('the end of the sessions', () => pool.totalCount === 0)
-  expect(String(await errorOf(store.acquire(makeAcquireRequest('during', 'a'))))).toContain(
+  expect(String(await captureError(store.acquire(makeAcquireRequest('during', 'a'))))).toContain(
     'default_transaction_read_only',
   )
 

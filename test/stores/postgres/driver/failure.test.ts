@@ -3,9 +3,9 @@
 import pg from 'pg'
 import type { Sql } from 'postgres'
 import { expect, it, onTestFinished } from 'vitest'
-import { fullPool, loseLease, NO_RESPONSE } from '../../shared/lost-lease.js'
+import { fullPoolWarning, loseLease, NO_RESPONSE_WARNING } from '../../shared/lost-lease.js'
 import { clientKinds } from '../clients.js'
-import { acquireOrThrow, errorOf, makeAcquireRequest, PostgresFixture } from '../harness.js'
+import { acquireOrThrow, captureError, makeAcquireRequest, PostgresFixture } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
 
@@ -21,14 +21,14 @@ it.each(['EPIPE', 'EPERM'])(
         return (isBroken ? answer.then(() => Promise.reject(error)) : answer) as never
       }
     }
-    await acquireOrThrow(bench.store(), `first ${code}`, 'a')
-    const pool = bench.pool({ Client: LosingAnswers as never })
+    await acquireOrThrow(bench.createStore(), `first ${code}`, 'a')
+    const pool = bench.createPool({ Client: LosingAnswers as never })
     isBroken = true
-    expect(await errorOf(bench.store({}, pool).acquire(makeAcquireRequest(code, 'a')))).toMatchObject({
+    expect(await captureError(bench.createStore({}, pool).acquire(makeAcquireRequest(code, 'a')))).toMatchObject({
       outcome: 'unknown',
     })
     expect(pool.totalCount).toBe(0)
-    expect(await bench.store().inspect(code)).toMatchObject({ state: 'held' })
+    expect(await bench.createStore().inspect(code)).toMatchObject({ state: 'held' })
   },
 )
 
@@ -39,40 +39,42 @@ it.each([
 ] as const)(
   'a lease lost to a full pg pool with connectionTimeoutMillis %i names the pool',
   async (ms, failsBy, outcome) => {
-    const pool = bench.pool({ max: 1 })
-    const lost = await loseLease(bench.store({}, pool), failsBy, async () => {
+    const pool = bench.createPool({ max: 1 })
+    const lost = await loseLease(bench.createStore({}, pool), failsBy, async () => {
       const taken = await pool.connect()
       onTestFinished(() => taken.release())
       pool.options.connectionTimeoutMillis = ms
     })
-    expect(lost).toEqual({ outcome, warning: expect.stringMatching(fullPool('pg')) })
+    expect(lost).toEqual({ outcome, warning: expect.stringMatching(fullPoolWarning('pg')) })
   },
 )
 
 it.each(clientKinds.filter(({ name }) => name !== 'pg'))(
   'a lease lost to a full pool of $name names the pool',
   async (kind) => {
-    const { client } = bench.closing(kind.open(bench.server.url, 1))
-    const store = bench.store({}, client)
+    const { client } = bench.closeAfterSuite(kind.open(bench.server.url, 1))
+    const store = bench.createStore({}, client)
     const lost = await loseLease(store, 'timeout', async () => {
       const taken = await (client as unknown as Sql).reserve()
       onTestFinished(() => taken.release())
     })
-    const message = expect.stringMatching(fullPool('postgres.js'))
+    const message = expect.stringMatching(fullPoolWarning('postgres.js'))
     expect(lost).toEqual({ outcome: 'unknown', warning: message })
-    const renewal = bench.store({}, client).renew([{ key: 'k', claim: 'a', ttlMs: 1, last: true }], { timeoutMs: 20 })
-    expect(await errorOf(renewal)).toMatchObject({ outcome: 'unknown', message })
+    const renewal = bench
+      .createStore({}, client)
+      .renew([{ key: 'k', claim: 'a', ttlMs: 1, last: true }], { timeoutMs: 20 })
+    expect(await captureError(renewal)).toMatchObject({ outcome: 'unknown', message })
   },
 )
 
 it.each(clientKinds)('a lease lost to a slow server does not blame the pool of $name', async (kind) => {
-  const { client } = bench.closing(kind.open(bench.server.url, 5))
+  const { client } = bench.closeAfterSuite(kind.open(bench.server.url, 5))
   // Opens all connections, because postgres.js also counts a query as queued while its connection opens.
   if (typeof client === 'function') await Promise.all([1, 2, 3, 4, 5].map(() => client.unsafe('select 1')))
-  const session = await bench.session()
-  const { warning } = await loseLease(bench.store({ schema: 'public', table: 'slow' }, client), 'timeout', () =>
+  const session = await bench.connect()
+  const { warning } = await loseLease(bench.createStore({ schema: 'public', table: 'slow' }, client), 'timeout', () =>
     session.query('begin; lock slow'),
   )
   await session.query('rollback')
-  expect(warning).toContain(NO_RESPONSE)
+  expect(warning).toContain(NO_RESPONSE_WARNING)
 })

@@ -18,11 +18,11 @@ import {
   postgresRecords,
 } from '../../../../src/stores/postgres/index.js'
 import { leaseTableNames } from '../../../../src/stores/postgres/leases/schema.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { PgBouncer, waitUntil } from '../../../servers/postgres.js'
-import { lenientClock } from '../../shared/sql/timing.js'
-import { begin } from '../blocking.js'
-import { clientKind, pgPool } from '../clients.js'
+import { createLenientClock } from '../../shared/sql/timing.js'
+import { beginTransaction } from '../blocking.js'
+import { createPgPool, getClientKind } from '../clients.js'
 import { acquireOrThrow, PostgresFixture, uniqueName } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
@@ -30,7 +30,7 @@ let admin: pg.Pool
 let bouncer: PgBouncer
 
 beforeAll(async () => {
-  admin = bench.pool()
+  admin = bench.createPool()
   await admin.query(`create role anon; create role app;
     create table policy_log (xid bigint, policy text);
     create function log_policy() returns event_trigger language plpgsql security definer as
@@ -49,9 +49,13 @@ beforeAll(() => {
 type Start = (client: PostgresClient, schema: string) => Promise<unknown>
 
 const leases: Start = (client, schema) =>
-  acquireOrThrow(bench.store({ schema, listen: false, clock: lenientClock() }, client), uniqueName(), 'a')
+  acquireOrThrow(bench.createStore({ schema, listen: false, clock: createLenientClock() }, client), uniqueName(), 'a')
 const records: Start = (client, schema) =>
-  once(postgresRecords(client, { schema, clock: lenientClock() }), { key: uniqueName(), fingerprint: 'a' }, () => 1)
+  once(
+    postgresRecords(client, { schema, clock: createLenientClock() }),
+    { key: uniqueName(), fingerprint: 'a' },
+    () => 1,
+  )
 const journal: Start = (client, schema) =>
   (postgresJournal(client, { schema, save: async () => {} }) as JournalBackend<string, string>).append(
     { namespace: 'n', prefix: '', meets: [] },
@@ -63,11 +67,11 @@ const changes: Start = async (client, schema) => {
   await cache.follow(postgresChanges(client, { schema }), { [table]: () => {} })
   await cache.close()
 }
-const install: Start = (client, schema) => bench.store({ schema, clock: lenientClock() }, client).install()
+const install: Start = (client, schema) => bench.createStore({ schema, clock: createLenientClock() }, client).install()
 
 /** With one connection, a feature's own statements cannot lock a table while it is being hidden. */
 function poolAs(role = 'postgres'): pg.Pool {
-  const pool = pgPool(bench.server.url, { max: 1, options: `-c role=${role}` })
+  const pool = createPgPool(bench.server.url, { max: 1, options: `-c role=${role}` })
   onTestFinished(() => (pool.ending ? undefined : pool.end()))
   return pool
 }
@@ -105,9 +109,10 @@ async function openIn(schema: string): Promise<string[]> {
 
 const leaseTables = (schema: string) =>
   leaseTableNames(buildNames({ schema })).map((table) => table.replaceAll('"', ''))
-const lockLikeBackup = (tables: readonly string[]) => begin(bench, `lock ${tables.join()} in access share mode`)
+const lockLikeBackup = (tables: readonly string[]) =>
+  beginTransaction(bench, `lock ${tables.join()} in access share mode`)
 const lockInstallation = (schema: string) =>
-  begin(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [buildNames({ schema }).channel])
+  beginTransaction(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [buildNames({ schema }).channel])
 
 /** Returns a function that lists the tables in the warnings about `schema`. */
 function watchWarnings(schema: string): () => string[] {
@@ -122,7 +127,7 @@ function watchWarnings(schema: string): () => string[] {
 describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
   describe.each(['directly', 'through PgBouncer'])('connected %s', (route) => {
     function connect(): PostgresClient {
-      const { client, close } = clientKind(kind).open(route === 'directly' ? bench.server.url : bouncer.url, 1)
+      const { client, close } = getClientKind(kind).open(route === 'directly' ? bench.server.url : bouncer.url, 1)
       onTestFinished(async () => void (await close()))
       return client
     }
@@ -293,7 +298,7 @@ it.each(Object.entries({ leases, records, journal }))(
 type Use = (client: PostgresClient, schema: string, clock: Clock) => Promise<{ close(): Promise<void> }>
 
 const usedStore: Use = async (client, schema, clock) => {
-  const store = bench.store({ schema, listen: false, clock }, client)
+  const store = bench.createStore({ schema, listen: false, clock }, client)
   await acquireOrThrow(store, uniqueName(), 'a')
   return store
 }
@@ -312,7 +317,7 @@ describe.each([
     const schema = await exposedSchema(start)
     const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
     await lockLikeBackup(tables)
-    await (await use(poolAs(), schema, lenientClock())).close()
+    await (await use(poolAs(), schema, createLenientClock())).close()
     await new Promise(setImmediate)
     expect(warned()).toEqual(tables)
   })

@@ -3,27 +3,27 @@
 import { beforeAll, expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { lenientClock } from '../../shared/sql/timing.js'
+import { createLenientClock } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,
-  errorOf,
+  captureError,
   HOUR_MS,
   makeAcquireRequest,
   makeGrant,
   PostgresFixture,
   uniqueName,
-  untilIdle,
+  waitForIdlePool,
 } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
-const as = (role: string) => bench.pool({ options: `-c role=${role}` })
+const as = (role: string) => bench.createPool({ options: `-c role=${role}` })
 
 beforeAll(async () => {
   // What was made before: tables of an earlier version, open as they were.
   const { server } = bench
-  await postgresStore(bench.pool(), { table: 'old' }).install()
-  await postgresRecords(bench.pool(), { table: 'old_record' }).install()
-  await postgresFence({ table: 'old_fence' }).install(bench.pool())
+  await postgresStore(bench.createPool(), { table: 'old' }).install()
+  await postgresRecords(bench.createPool(), { table: 'old_record' }).install()
+  await postgresFence({ table: 'old_fence' }).install(bench.createPool())
   await server.sql(`create role anon; create role authenticated; create role service_role bypassrls; create role colleague;
     grant all on all tables in schema public to anon, authenticated, colleague;
     alter default privileges in schema public grant all on tables to anon, authenticated, service_role, colleague;
@@ -48,22 +48,22 @@ async function seenBy(role: string, table: string) {
 
 it.each(['anon', 'authenticated'])('the role %s can neither read claims nor acquire a lease', async (role) => {
   const table = uniqueName('leases')
-  const store = bench.store({ table })
+  const store = bench.createStore({ table })
   await acquireOrThrow(store, 'held', 'secret')
   expect(await seenBy(role, table)).toEqual({ rows: '42501', granted: '42501' })
   const [records, fence] = [uniqueName('records'), uniqueName('fence')]
-  await postgresRecords(bench.pool(), { table: records }).install()
-  await postgresFence({ table: fence }).install(bench.pool())
+  await postgresRecords(bench.createPool(), { table: records }).install()
+  await postgresFence({ table: fence }).install(bench.createPool())
   for (const other of [`${table}_waiter`, `${table}_holder`, `${table}_ended`, records, fence]) {
-    expect(await errorOf(as(role).query(`select from ${other}`))).toMatchObject({ code: '42501' })
+    expect(await captureError(as(role).query(`select from ${other}`))).toMatchObject({ code: '42501' })
   }
 })
 
 it('the tables stay closed when such a role is granted all privileges later', async () => {
   const table = uniqueName('leases')
-  const pool = bench.pool()
-  await acquireOrThrow(bench.store({ table }, pool), 'held', 'secret')
-  await untilIdle(pool)
+  const pool = bench.createPool()
+  await acquireOrThrow(bench.createStore({ table }, pool), 'held', 'secret')
+  await waitForIdlePool(pool)
   await bench.server.sql('grant all on all tables in schema public to anon')
   expect(await seenBy('anon', table)).toEqual({ rows: 0, granted: '42501' })
 })
@@ -71,22 +71,22 @@ it('the tables stay closed when such a role is granted all privileges later', as
 it('tables from before such a role existed are closed when a process first uses them', async () => {
   expect((await as('anon').query('select * from old, old_record, old_fence')).rows).toEqual([])
   // The store gives up if a table is in use. With one connection, its pruning and the next queries wait their turn.
-  const [pool, clock] = [bench.pool({ max: 1 }), lenientClock()]
-  await acquireOrThrow(bench.store({ table: 'old', clock }, pool), 'held', 'secret')
+  const [pool, clock] = [bench.createPool({ max: 1 }), createLenientClock()]
+  await acquireOrThrow(bench.createStore({ table: 'old', clock }, pool), 'held', 'secret')
   await once(postgresRecords(pool, { table: 'old_record', clock }), { key: 'a', fingerprint: 'a' }, async () => 'paid')
   await postgresFence({ table: 'old_fence' }).install(pool)
-  await untilIdle(pool)
+  await waitForIdlePool(pool)
   const anon = as('anon')
   for (const table of ['old', 'old_waiter', 'old_holder', 'old_ended', 'old_meta', 'old_record', 'old_fence']) {
-    expect(await errorOf(anon.query(`select from ${table}`)), table).toMatchObject({ code: '42501' })
+    expect(await captureError(anon.query(`select from ${table}`)), table).toMatchObject({ code: '42501' })
   }
 })
 
 it('other roles that share the tables can go on using them', async () => {
   const table = uniqueName('shared')
-  await acquireOrThrow(bench.store({ table }), 'held', 'a')
+  await acquireOrThrow(bench.createStore({ table }), 'held', 'a')
   const pool = as('colleague')
-  const store = bench.store({ table }, pool)
+  const store = bench.createStore({ table }, pool)
   expect(await store.acquire(makeAcquireRequest('held', 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({
     is: 'held',
   })
@@ -107,9 +107,9 @@ it('other roles that share the tables can go on using them', async () => {
 
 it('an application that inherits a later grant from such a role keeps it when the owner installs or starts', async () => {
   const [table, records, fence] = [uniqueName('leases'), uniqueName('records'), uniqueName('fence')]
-  const [owner, clock] = [bench.pool({ max: 1 }), lenientClock()]
+  const [owner, clock] = [bench.createPool({ max: 1 }), createLenientClock()]
   async function install() {
-    await bench.store({ table }, owner).install()
+    await bench.createStore({ table }, owner).install()
     await postgresRecords(owner, { table: records }).install()
     await postgresFence({ table: fence }).install(owner)
   }
@@ -118,11 +118,11 @@ it('an application that inherits a later grant from such a role keeps it when th
     'create role heir in role authenticated; grant all on all tables in schema public to authenticated',
   )
   await install()
-  await acquireOrThrow(bench.store({ table, clock }, owner), 'first use', 'secret')
-  await untilIdle(owner)
+  await acquireOrThrow(bench.createStore({ table, clock }, owner), 'first use', 'secret')
+  await waitForIdlePool(owner)
 
   const heir = as('heir')
-  await acquireOrThrow(bench.store({ table, migrate: false }, heir), 'held', 'a')
+  await acquireOrThrow(bench.createStore({ table, migrate: false }, heir), 'held', 'a')
   const paying = { key: 'a', fingerprint: 'a' }
   expect(await once(postgresRecords(heir, { table: records }), paying, async () => 'paid')).toBe('paid')
   await heir.query(`select from ${fence}`)

@@ -47,7 +47,7 @@ describe('the connection that listens', () => {
     )
 
   it('when it is terminated while a client waits, a release still wakes the client', async () => {
-    const [near, far] = [bench.store({}, bench.pool({ application_name: 'near' })), bench.store()]
+    const [near, far] = [bench.createStore({}, bench.createPool({ application_name: 'near' })), bench.createStore()]
     const key = uniqueName()
     const token = await acquireOrThrow(far, key, 'a')
     // No client is involved, so nothing polls: only a notification can end the wait.
@@ -69,8 +69,8 @@ describe('the connection that listens', () => {
   })
 
   it('stores on one pool share one connection, and keep it until the last store is closed', async () => {
-    const pool = bench.pool({ application_name: 'shared' })
-    const stores = ['one_lease', 'other_lease'].map((table) => bench.store({ table }, pool))
+    const pool = bench.createPool({ application_name: 'shared' })
+    const stores = ['one_lease', 'other_lease'].map((table) => bench.createStore({ table }, pool))
     const listening = async () =>
       (
         await bench.server.sql(
@@ -103,7 +103,7 @@ describe('the connection that listens', () => {
   })
 
   it('copies of the library that a development server has loaded share one connection', async () => {
-    const pool = bench.pool({ application_name: 'reloaded' })
+    const pool = bench.createPool({ application_name: 'reloaded' })
     for (let copy = 0; copy < 4; copy++) {
       vi.resetModules()
       const { postgresStore: storeOf } = await import('../../../../src/stores/postgres/index.js')
@@ -116,8 +116,8 @@ describe('the connection that listens', () => {
   })
 
   it('a LISTEN that is never answered is abandoned, and the next connection receives wake-ups', async () => {
-    const address = bench.closing(await mutableProxy(bench.server.port))
-    const store = bench.store({ listen: bench.pool({}, bench.by(address)) })
+    const address = bench.closeAfterSuite(await mutableProxy(bench.server.port))
+    const store = bench.createStore({ listen: bench.createPool({}, bench.urlThrough(address)) })
     const left = new AbortController()
     const watch = store.watch?.(uniqueName(), { claim: 'a', signal: left.signal })[Symbol.asyncIterator]()
     await watch?.next() // it is listening
@@ -130,7 +130,7 @@ describe('the connection that listens', () => {
   })
 
   it('taken from a pool without a Client class, it is returned after it was lost', async () => {
-    const pool = bench.pool({ application_name: 'plain', max: 3 })
+    const pool = bench.createPool({ application_name: 'plain', max: 3 })
     const store = postgresStore({ connect: () => pool.connect(), query: (text, values) => pool.query(text, values) })
     const left = new AbortController()
     const watch = store.watch?.(uniqueName(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
@@ -143,9 +143,9 @@ describe('the connection that listens', () => {
   })
 
   it('when such a pool provides it after the store was closed, it is returned', async () => {
-    const pool = bench.pool({ max: 1 })
+    const pool = bench.createPool({ max: 1 })
     const busy = await pool.connect()
-    const store = bench.store({
+    const store = bench.createStore({
       listen: { connect: () => pool.connect(), query: (text: string, values?: unknown[]) => pool.query(text, values) },
     })
     store.watch?.(uniqueName(), { claim: 'b', signal: new AbortController().signal })
@@ -158,12 +158,12 @@ describe('the connection that listens', () => {
   it('when it receives nothing, it is returned to such a pool once, and waiting clients get an error', async () => {
     const url = new URL(bench.server.url)
     url.pathname = '/template1' // notifications stay within a database
-    const elsewhere = bench.pool({ max: 3 }, String(url))
+    const elsewhere = bench.createPool({ max: 3 }, String(url))
     const listen = {
       connect: () => elsewhere.connect(),
       query: (text: string, values?: unknown[]) => elsewhere.query(text, values),
     }
-    const store = bench.store({ listen })
+    const store = bench.createStore({ listen })
     const left = new AbortController()
     const watch = store.watch?.(uniqueName(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
     await watch?.next()

@@ -20,7 +20,7 @@ interface Opened {
 }
 
 function withPg(options: pg.PoolConfig): Opened {
-  const pool = bench.pool(options)
+  const pool = bench.createPool(options)
   return {
     client: pool,
     async transaction(work) {
@@ -38,7 +38,7 @@ function withPg(options: pg.PoolConfig): Opened {
 
 function withPostgresJs(options: postgres.Options<Record<string, postgres.PostgresType>>): Opened {
   const sql = postgres(bench.server.url, { onnotice: () => {}, ...options })
-  bench.closing({ close: () => sql.end({ timeout: 1 }) })
+  bench.closeAfterSuite({ close: () => sql.end({ timeout: 1 }) })
   return { client: sql, transaction: (work) => sql.begin((tx) => work(tx)) }
 }
 
@@ -62,12 +62,12 @@ const clients: Record<string, () => Opened> = {
 }
 
 beforeAll(async () => {
-  await postgresFence().install(bench.pool())
+  await postgresFence().install(bench.createPool())
 })
 
 describe.each(Object.entries(clients))('%s', (name, open) => {
   it('leases work', async () => {
-    const store = bench.store({}, open().client)
+    const store = bench.createStore({}, open().client)
     const token = await acquireOrThrow(store, name, 'a')
     expect(await store.acquire(makeAcquireRequest(name, 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({
       is: 'held',
@@ -78,7 +78,7 @@ describe.each(Object.entries(clients))('%s', (name, open) => {
     const keys = []
     for await (const { key } of store.list({ prefix: name })) keys.push(key)
     expect(keys).toEqual([name])
-    expect(await store.serverId()).toBe(await bench.store().serverId())
+    expect(await store.serverId()).toBe(await bench.createStore().serverId())
     await store.withdraw(name, 'b')
     expect(await store.revoke(name)).toMatchObject({ claim: 'a' })
     expect(await store.release(makeGrant(name, 'a'))).toEqual({ is: 'released' })

@@ -14,8 +14,8 @@ import { runInTransaction } from '../../../../src/stores/postgres/driver/transac
 import { postgresFence, postgresJournal, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { requireOldClient } from '../../older-clients.js'
-import { errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
-import { distantPostgres } from './distant.js'
+import { captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
+import { startPacedProxy } from './paced-proxy.js'
 
 type Tx = postgres.TransactionSql
 type Work = (tx: Tx) => Promise<unknown>
@@ -26,7 +26,7 @@ let folder: string
 
 beforeAll(async () => {
   await bench.server.sql('create table register (name text, xid bigint default txid_current())')
-  await fence.install(bench.pool())
+  await fence.install(bench.createPool())
   folder = mkdtempSync(join(tmpdir(), 'holdfast-guard-'))
   writeFileSync(join(folder, 'insert.sql'), 'insert into register values ($1)')
   return () => rmSync(folder, { recursive: true })
@@ -50,13 +50,13 @@ const WAYS = {
       await work(Reflect.get(tx, 'session').client)
     }),
   async onceInTransaction(sql, work) {
-    const records = bench.closing(postgresRecords(bench.pool()))
+    const records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
     const options = { key: uniqueName(), fingerprint: 'f' }
     await sql.begin((tx) => onceInTransaction(tx, records, options, async () => void (await work(tx))))
   },
   async 'the journal'(sql, work) {
     const [cache, saved] = [createCache(), deferred<unknown>()]
-    const writeBehind = postgresJournal(sql, { everyMs: 10, save: (tx) => errorOf(work(tx)).then(saved.resolve) })
+    const writeBehind = postgresJournal(sql, { everyMs: 10, save: (tx) => captureError(work(tx)).then(saved.resolve) })
     await cache.namespace(uniqueName(), { writeBehind }).set('a', 1)
     expect(await saved.promise.finally(() => cache.close())).toBeUndefined()
   },
@@ -107,7 +107,7 @@ describe.each([
       paused.resolve()
       return resumed.promise
     }
-    void errorOf(
+    void captureError(
       sql.begin((tx) => {
         working = neighbour(tx, pause, name)
         return working
@@ -118,7 +118,7 @@ describe.each([
     if (reconnects) await sql`select 1`
     async function resume() {
       resumed.resolve()
-      await errorOf(working)
+      await captureError(working)
       await new Promise(setImmediate) // postgres.js sends the commit or rollback
     }
     return { sql, events, resume }
@@ -165,7 +165,7 @@ describe.each([
       const name = uniqueName()
       const { sql, events, resume } = await openBeside(NEIGHBOURS.commit, name)
       events.on('sent', (text) => text.startsWith(start) && resume())
-      const error = await errorOf(guardedly(sql, (tx) => insert(tx, name).then(() => insert(tx, name))))
+      const error = await captureError(guardedly(sql, (tx) => insert(tx, name).then(() => insert(tx, name))))
       expect(await stored(name)).toEqual(error ? { rows: 0, transactions: 0 } : { rows: 2, transactions: 1 })
     })
   })
@@ -177,7 +177,7 @@ describe.each([
       (tx) =>
         onceInTransaction(
           tx,
-          bench.closing(postgresRecords(bench.pool())),
+          bench.closeAfterSuite(postgresRecords(bench.createPool())),
           { key: uniqueName(), fingerprint: 'f' },
           () => 1,
         ),
@@ -204,9 +204,9 @@ describe.each([
   it.each(ways.slice(0, 2))(
     '%s rejects and rolls back if a foreign commit during the login leaves its connection in the pool',
     async (_, guardedly) => {
-      const network = await distantPostgres(bench.server.port)
+      const network = await startPacedProxy(bench.server.port)
       const { sql, resume } = await openBeside(NEIGHBOURS.commit, uniqueName(), {
-        url: bench.by(network),
+        url: bench.urlThrough(network),
         reconnects: false,
       })
       network.duringNextLogin(resume)

@@ -9,8 +9,8 @@ import { deferred } from '../../../../src/core/deferred.js'
 import { probeAndEvictStandbys } from '../../../../src/stores/postgres/driver/failover.js'
 import { postgresJsAdapter } from '../../../../src/stores/postgres/driver/postgres-js.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { Authority } from '../../../servers/certificates.js'
-import { removeFolder, serverFolder, serverUser } from '../../../servers/folders.js'
+import { CertificateAuthority } from '../../../servers/certificates.js'
+import { createServerFolder, removeFolder, serverUser } from '../../../servers/folders.js'
 import { freePort } from '../../../servers/ports.js'
 import { PostgresServer } from '../../../servers/postgres.js'
 import { ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
@@ -20,7 +20,7 @@ const Sentry = createRequire(ORMS_FOLDER)('@sentry/core')
 const OPEN = 3
 const MAX = 6
 
-let authority: Authority
+let authority: CertificateAuthority
 let folder: string
 let primary: PostgresServer
 let standby: PostgresServer
@@ -30,8 +30,8 @@ beforeAll(async () => {
   Sentry.setCurrentClient(
     new Sentry.ServerRuntimeClient({ tracesSampleRate: 1, integrations: [], stackParser: () => [] }),
   )
-  authority = new Authority()
-  folder = serverFolder('tls', serverUser())
+  authority = new CertificateAuthority()
+  folder = createServerFolder('tls', serverUser())
   const { cert, key } = authority.issueInto(folder)
   const settings = ['ssl = on', `ssl_cert_file = '${cert}'`, `ssl_key_file = '${key}'`]
   primary = await PostgresServer.start({ settings })

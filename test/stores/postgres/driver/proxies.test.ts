@@ -12,7 +12,7 @@ import {
   postgresStore,
 } from '../../../../src/stores/postgres/index.js'
 import { PgpoolII, PostgresServer } from '../../../servers/postgres.js'
-import { pgPool } from '../clients.js'
+import { createPgPool } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, PostgresFixture } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
@@ -34,7 +34,7 @@ function pgClient(sent: Sent): Client {
       return (super.query as (...args: never[]) => never)(...args)
     }
   }
-  const pool = bench.pool({ Client: Recording as never })
+  const pool = bench.createPool({ Client: Recording as never })
   return {
     client: pool,
     async transaction(work) {
@@ -49,7 +49,7 @@ function pgClient(sent: Sent): Client {
 function postgresJsClient(sent: Sent): Client {
   const debug = (_: number, text: string, values: unknown[]) => sent.push({ text, values })
   const sql = postgres(bench.server.url, { debug, onnotice: () => {} })
-  bench.closing({ close: () => sql.end() })
+  bench.closeAfterSuite({ close: () => sql.end() })
   return { client: sql, transaction: (work) => sql.begin((tx) => work(tx)) }
 }
 
@@ -72,10 +72,10 @@ describe.each([
   it('a repeated operation never sends the same statement with the same parameters', async () => {
     const sent: Sent = []
     const { client, transaction } = open(sent)
-    const store = bench.store({ table: name }, client)
+    const store = bench.createStore({ table: name }, client)
     const records = postgresRecords(client, { table: `records of ${name}` })
     const fence = postgresFence({ leases: { table: name } })
-    await fence.install(bench.pool())
+    await fence.install(bench.createPool())
 
     const token = await acquireOrThrow(store, 'held', 'a')
     const grant = makeGrant('held', 'a', token)
@@ -121,7 +121,7 @@ describe('behind Pgpool-II with a cache and a standby for SELECTs', () => {
     const standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' } })
     await standby.sql('select pg_wal_replay_pause()') // the standby stays behind from here on
     const pgpool = await PgpoolII.start(primary, standby)
-    const pool = pgPool(pgpool.url, { max: 2 })
+    const pool = createPgPool(pgpool.url, { max: 2 })
     try {
       const store = postgresStore(pool, { listen: false })
       const token = await acquireOrThrow(store, 'held', 'a')

@@ -7,18 +7,29 @@ import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { withQueryTimeoutRecovery } from '../../../../src/stores/postgres/driver/query-timeout.js'
 import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { LATEST_FOLDER, loadOrms, type Opened, ORMS, ORMS_FOLDER, type OrmName } from '../../shared/sql/opened-orm.js'
-import { acquireOrThrow, errorOf, HOUR_MS, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
+import {
+  LATEST_FOLDER,
+  loadOrms,
+  type OpenedOrm,
+  ORMS,
+  ORMS_FOLDER,
+  type OrmName,
+} from '../../shared/sql/opened-orm.js'
+import { acquireOrThrow, captureError, HOUR_MS, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
 const fence = postgresFence({ onEvent() {} })
 let records: ReturnType<typeof postgresRecords>
 
 beforeAll(async () => {
-  records = bench.closing(postgresRecords(bench.pool()))
-  await Promise.all([fence.install(bench.pool()), records.install(), bench.server.sql('create table notes (id text)')])
+  records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
+  await Promise.all([
+    fence.install(bench.createPool()),
+    records.install(),
+    bench.server.sql('create table notes (id text)'),
+  ])
 })
 
 /** pg reads this default when it creates a client, so it also reaches the pools that an ORM hides. */
@@ -44,13 +55,13 @@ function controlTimeouts(): () => Promise<void> {
   }
 }
 
-async function open(name: 'pg' | OrmName): Promise<Pick<Opened, 'transaction'>> {
+async function open(name: 'pg' | OrmName): Promise<Pick<OpenedOrm, 'transaction'>> {
   if (name !== 'pg') {
     const orm = await (await loadOrms())[name]({ engine: 'postgres', url: bench.server.url })
     onTestFinished(async () => void (await orm.close()))
     return orm
   }
-  const pool = bench.pool()
+  const pool = bench.createPool()
   return {
     async transaction(work) {
       const tx = await pool.connect()
@@ -74,7 +85,7 @@ const WAITS: Record<string, (other: pg.PoolClient, key: string) => Promise<Call>
     return (tx) => once(tx, key)
   },
   async whileHeld(other, key) {
-    const store = bench.store()
+    const store = bench.createStore()
     const token = await acquireOrThrow(store, key, 'a')
     await store.close()
     await other.query('select from holdfast_lease where key = $1 for update', [key])
@@ -83,7 +94,7 @@ const WAITS: Record<string, (other: pg.PoolClient, key: string) => Promise<Call>
 }
 
 async function block(call: string): Promise<{ waiting: Call; unblock(): Promise<unknown> }> {
-  const other = await bench.pool().connect()
+  const other = await bench.createPool().connect()
   onTestFinished(() => other.release(true))
   await other.query('begin')
   const waiting = (await WAITS[call]?.(other, uniqueName())) as Call
@@ -102,7 +113,7 @@ describe.each(['pg', ...ORMS, 'Prisma 8', 'Drizzle 1'] as const)('through %s', (
       const [client, { waiting, unblock }] = [await open(name), await block(call)]
       const timeOut = controlTimeouts()
       const rejected = vi.fn((error: unknown) => Promise.reject(error))
-      const outcome = errorOf(client.transaction((tx) => waiting(tx as never).catch(rejected)))
+      const outcome = captureError(client.transaction((tx) => waiting(tx as never).catch(rejected)))
       await untilWaiting()
       for (let n = 0; n < 3; n++) await timeOut()
       expect(rejected).not.toHaveBeenCalled()
@@ -116,21 +127,21 @@ describe.each(['pg', ...ORMS, 'Prisma 8', 'Drizzle 1'] as const)('through %s', (
 it.each(['pg', 'Drizzle', 'Drizzle 1', 'TypeORM', 'Knex'] as const)(
   'through %s, a connection that is still busy 25 seconds after the timeout is closed',
   async (name) => {
-    const [client, clock, other] = [await open(name), skippingClock(), await bench.session()]
+    const [client, clock, other] = [await open(name), createSkippingClock(), await bench.connect()]
     await other.query('select pg_advisory_lock(1)')
     const timeOut = controlTimeouts()
     const waiting = async (tx: unknown) => {
       const executor = createClientExecutor(tx)
-      const error = await errorOf(
+      const error = await captureError(
         withQueryTimeoutRecovery(clock, tx, executor).query('select pg_advisory_xact_lock(1)'),
       )
       await other.query('select pg_advisory_unlock(1)')
-      const later = await errorOf(executor.query('select 1'))
+      const later = await captureError(executor.query('select 1'))
       expect([String(error), later]).toEqual([expect.stringMatching(/query_timeout.*25 s/), expect.any(Error)])
       return 'checked'
     }
     const checked = deferred<Promise<string>>()
-    const outcome = errorOf(
+    const outcome = captureError(
       client.transaction((tx) => {
         const checking = waiting(tx)
         checked.resolve(checking)

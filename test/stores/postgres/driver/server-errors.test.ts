@@ -1,24 +1,24 @@
 // What the store does with a connection, and what it advises, after the server has reported an error.
 import { expect, it } from 'vitest'
 import { toStoreError } from '../../../../src/stores/postgres/driver/failure.js'
-import { acquireOrThrow, errorOf, HOUR_MS, PostgresFixture, uniqueName } from '../harness.js'
+import { acquireOrThrow, captureError, HOUR_MS, PostgresFixture, uniqueName } from '../harness.js'
 
 // transaction_timeout is new in Postgres 17.
 const bench = PostgresFixture.forSuite({ major: 18 })
 
 it("a connection that transaction_timeout has closed is not lent to the pool's next query", async () => {
-  const pool = bench.pool({ max: 1 })
-  const store = bench.store({}, pool)
+  const pool = bench.createPool({ max: 1 })
+  const store = bench.createStore({}, pool)
   const key = uniqueName()
-  await acquireOrThrow(bench.store(), key, 'a')
+  await acquireOrThrow(bench.createStore(), key, 'a')
   // The table lock stalls the inspection until the server ends its session.
-  const blocker = await bench.session()
+  const blocker = await bench.connect()
   await blocker.query('begin; lock table holdfast_lease')
   await pool.query("set transaction_timeout = '500ms'")
   // Queues the application's query as soon as the store has taken the only connection.
   const nextQuery = new Promise((resolve) => pool.once('acquire', () => resolve(pool.query('select 1 as one'))))
 
-  const failure = errorOf(store.inspect(key, { timeoutMs: HOUR_MS }))
+  const failure = captureError(store.inspect(key, { timeoutMs: HOUR_MS }))
 
   await expect(nextQuery).resolves.toMatchObject({ rows: [{ one: 1 }] })
   expect(await failure).toMatchObject({ cause: { code: '25P04' } })

@@ -15,8 +15,8 @@ import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { createWorkspace } from '../../../cli/harness.js'
 import { runCliInProcess } from '../../../cli/in-process.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { type ClientKind, clientKind, clientKinds } from '../clients.js'
-import { acquireOrThrow, errorOf, HOUR_MS, makeAcquireRequest, PostgresFixture, uniqueName } from '../harness.js'
+import { type ClientKind, clientKinds, getClientKind } from '../clients.js'
+import { acquireOrThrow, captureError, HOUR_MS, makeAcquireRequest, PostgresFixture, uniqueName } from '../harness.js'
 
 const SETTING = 'default_transaction_read_only'
 const REJECTED = { outcome: 'none', permanent: false, message: expect.stringContaining(SETTING) }
@@ -27,11 +27,11 @@ const green = PostgresFixture.forSuite()
 /** Each feature returns a function that writes a row with this key to the feature's table. */
 const FEATURES = {
   leases(client: PostgresClient) {
-    const store = blue.closing(postgresStore(client, { listen: false }))
+    const store = blue.closeAfterSuite(postgresStore(client, { listen: false }))
     return (key: string) => acquireOrThrow(store, key, key)
   },
   once(client: PostgresClient) {
-    const records = blue.closing(postgresRecords(client))
+    const records = blue.closeAfterSuite(postgresRecords(client))
     return (key: string) => once(records, { key, fingerprint: 'f' }, () => 'paid')
   },
   journal(client: PostgresClient) {
@@ -43,7 +43,7 @@ const FEATURES = {
 
 beforeAll(async () => {
   for (const bench of [blue, green]) {
-    const pool = bench.pool()
+    const pool = bench.createPool()
     for (const feature of Object.values(FEATURES)) await feature(pool)('installs the table')
     await pool.query(`create role app login; create role strict login in role app; create role careful login in role app;
       grant all on all tables in schema public to app; grant all on all sequences in schema public to app;
@@ -79,8 +79,8 @@ function ageConnections(): void {
 /** An address that leads to the blue server. `move` leaves its open connections there. */
 async function newAddress(role = 'app') {
   const target = { port: blue.server.port }
-  const proxy = blue.closing(await tcpProxy(target))
-  const url = blue.by(proxy).replace('postgres@', `${role}@`)
+  const proxy = blue.closeAfterSuite(await tcpProxy(target))
+  const url = blue.urlThrough(proxy).replace('postgres@', `${role}@`)
   function move(): void {
     target.port = green.server.port
     ageConnections()
@@ -106,7 +106,7 @@ describe.each(clientKinds)('with $name', (kind) => {
     const [before, during, after] = [uniqueName(), uniqueName(), uniqueName()]
     await write(before)
     await makeReadOnly('system')
-    expect(await errorOf(write(during))).toMatchObject(REJECTED)
+    expect(await captureError(write(during))).toMatchObject(REJECTED)
     move()
     await write(after)
     const writtenTo = (bench: PostgresFixture) =>
@@ -118,13 +118,13 @@ describe.each(clientKinds)('with $name', (kind) => {
   it('a read-only server renews no lease, and its rejections cause at most one login in five seconds', async () => {
     const startMs = performance.now()
     const { url, proxy } = await newAddress()
-    const store = blue.store({ listen: false }, connect(kind, url))
+    const store = blue.createStore({ listen: false }, connect(kind, url))
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     await makeReadOnly('system')
     for (let round = 0; round < 3; round++) {
-      expect(await errorOf(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS, last: true }]))).toMatchObject(REJECTED)
-      expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'b')))).toMatchObject(REJECTED)
+      expect(await captureError(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS, last: true }]))).toMatchObject(REJECTED)
+      expect(await captureError(store.acquire(makeAcquireRequest(uniqueName(), 'b')))).toMatchObject(REJECTED)
       expect(await store.inspect(key)).toMatchObject({ state: 'held' })
     }
     expect(proxy.counts.accepted).toBeLessThanOrEqual(1 + (performance.now() - startMs) / 5_000)
@@ -151,9 +151,9 @@ it.each(['system', 'database postgres', 'role all'])(
   'after `alter %s` has set a read-only default, the SQL in the error allows the writes of a running store',
   async (target) => {
     await makeReadOnly(target)
-    const write = FEATURES.leases(connect(clientKind('pg'), (await newAddress()).url))
+    const write = FEATURES.leases(connect(getClientKind('pg'), (await newAddress()).url))
     const key = uniqueName()
-    const error = await errorOf(write(key))
+    const error = await captureError(write(key))
     expect(error).toMatchObject(REJECTED)
     onTestFinished(async () => void (await blue.server.sql('begin read write; alter role app reset all; commit')))
     await blue.server.sql(String(String(error).split('`')[1]).replace('ROLE', 'app'))
@@ -175,7 +175,7 @@ describe.each(['pg', 'postgres'])('the command with the package %s', (driver) =>
 
   it('run exits with 69 on a retired server, and a waiting run gets its lease from the new primary', async () => {
     const { url, move } = await newAddress()
-    const [at, key, store] = [project(url), uniqueName(), blue.store()]
+    const [at, key, store] = [project(url), uniqueName(), blue.createStore()]
     await acquireOrThrow(store, key, 'a')
     const waiting = at.start('run', key, '--wait', '1h', '--', 'true')
     await waitUntil('the waiter', async () => (await store.inspect(key))?.waiters.length)
@@ -185,7 +185,7 @@ describe.each(['pg', 'postgres'])('the command with the package %s', (driver) =>
       stderr: REJECTED.message,
     })
     move()
-    expect(await waiting.ended).toMatchObject({ code: 0 })
+    expect(await waiting.exited).toMatchObject({ code: 0 })
     expect(await isWritten(green, key)).toBe(true)
   })
 

@@ -7,7 +7,7 @@ import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { guardExistingTransaction } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
 import { postgresFence, postgresJournal } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
 import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
@@ -75,7 +75,7 @@ describe.each([
 
   it('behind Sentry ends every span of admit', async () => {
     const [fence, sql, unended] = [postgresFence(), withSentry(open(connect)), new Set()]
-    await fence.install(bench.pool())
+    await fence.install(bench.createPool())
     onTestFinished(Sentry.getClient().on('spanStart', (span: unknown) => unended.add(span)))
     onTestFinished(Sentry.getClient().on('spanEnd', (span: unknown) => unended.delete(span)))
     await sql.begin((tx) => fence.admit(tx, makeGrant(uniqueName(), 'a')))
@@ -142,7 +142,7 @@ it('fenced transactions work behind a Proxy whose wrappers look up their method 
 })
 
 it('a connection of pg that is wrapped in a new Proxy at each checkout gets only one error listener', async () => {
-  const [fence, pool] = [postgresFence(), bench.pool({ max: 1 })]
+  const [fence, pool] = [postgresFence(), bench.createPool({ max: 1 })]
   const traced = { query: pool.query.bind(pool), connect: async () => new Proxy(await pool.connect(), {}) } as pg.Pool
   const listeners = () => fence.transaction(traced, makeGrant(uniqueName(), 'a'), (tx) => tx.listenerCount('error'))
   expect([await listeners(), await listeners(), await listeners()]).toEqual([1, 1, 1])

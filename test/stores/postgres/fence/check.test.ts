@@ -10,17 +10,17 @@ import { deferred } from '../../../../src/core/deferred.js'
 import { IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { type FenceEvent, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { clientKinds } from '../clients.js'
-import { acquireOrThrow, errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
+import { acquireOrThrow, captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 
 beforeAll(async () => {
   await bench.server.sql('create table register (name text)')
-  await fence.install(bench.pool())
+  await fence.install(bench.createPool())
 })
 
 type Tx = postgres.TransactionSql
@@ -60,8 +60,8 @@ it.each<[string, (tx: Tx, key: string, freeze: () => Promise<unknown>) => Promis
 
 it.each(['whileHeld', 'onceInTransaction'])('%s guards postgres.js 3 too, and sets no mark', async (call) => {
   const [key, { sql, reconnect }] = [uniqueName(), openPostgresJs()]
-  const grant = makeGrant(key, 'a', await acquireOrThrow(bench.store(), key, 'a'))
-  const records = bench.closing(postgresRecords(bench.pool()))
+  const grant = makeGrant(key, 'a', await acquireOrThrow(bench.createStore(), key, 'a'))
+  const records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
   let writing: Promise<unknown> | undefined
   const frozen = drizzle(sql).transaction(async (tx) => {
     await (call === 'whileHeld'
@@ -109,8 +109,8 @@ it.each([
   { concurrent: false, token: 1, hasOnlyRowLock: false, outcome: 'admitted' },
 ])('after a wait at REPEATABLE READ, only a new holder gets a serialization failure: %j', async (example) => {
   const { concurrent, token, hasOnlyRowLock, outcome } = example
-  const [key, old, next] = [uniqueName(), await bench.session(), await bench.session()]
-  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
+  const [key, old, next] = [uniqueName(), await bench.connect(), await bench.connect()]
+  await fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))
   await Promise.all([old.query('begin'), next.query('begin isolation level repeatable read')])
   if (hasOnlyRowLock) await old.query('select from holdfast_fence where resource = $1 for share', [key])
   else await postgresFence({ concurrent: true }).admit(old, makeGrant(key, 'a', 1))
@@ -127,7 +127,7 @@ it.each([
 })
 
 it('only 64 resources of a transaction get advisory locks, so that it cannot fill the lock table', async () => {
-  const tx = await bench.session()
+  const tx = await bench.connect()
   await tx.query('begin')
   await fence.admit(
     tx,
@@ -142,9 +142,9 @@ it('long waits of whileHeld and onceInTransaction are reported', async () => {
   const listener = (event: unknown) => keys.add((event as FenceEvent).key)
   subscribe('holdfast:fence-blocked', listener)
   onTestFinished(() => void unsubscribe('holdfast:fence-blocked', listener))
-  const records = bench.closing(postgresRecords(bench.pool()))
-  const grant = makeGrant('a lease', 'a', await acquireOrThrow(bench.store(), 'a lease', 'a'))
-  const [blocker, first, second] = [await bench.session(), await bench.session(), await bench.session()]
+  const records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
+  const grant = makeGrant('a lease', 'a', await acquireOrThrow(bench.createStore(), 'a lease', 'a'))
+  const [blocker, first, second] = [await bench.connect(), await bench.connect(), await bench.connect()]
   const record = (tx: typeof first) => onceInTransaction(tx, records, { key: 'a record', fingerprint: 'f' }, () => 1)
   await records.install()
   for (const tx of [blocker, first, second]) await tx.query('begin')
@@ -158,7 +158,7 @@ it('long waits of whileHeld and onceInTransaction are reported', async () => {
 })
 
 it.concurrent('a holder that froze between the messages of one statement is ended too', async () => {
-  const [key, old, events] = [uniqueName(), await bench.session(), [] as FenceEvent[]]
+  const [key, old, events] = [uniqueName(), await bench.connect(), [] as FenceEvent[]]
   await old.query('begin')
   await fence.admit(old, makeGrant(key, 'a', 1))
   // postgres.js waits in this state for the types of a statement's parameters. The server shows it as active.
@@ -167,7 +167,7 @@ it.concurrent('a holder that froze between the messages of one statement is ende
     handleError() {},
   } as pg.Submittable)
   const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 500 }
-  await postgresFence(options).transaction(bench.pool(), makeGrant(key, 'b', 2))
+  await postgresFence(options).transaction(bench.createPool(), makeGrant(key, 'b', 2))
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
 })
 
@@ -177,7 +177,7 @@ const LARGE = "select repeat('x', 1000000) from generate_series(1, 30)"
 /** Starts a fenced transaction with token 1 that stops reading the result of `sql`. `resume` returns its outcome. */
 async function pausedReader(key: string, sql: string): Promise<{ resume(): Promise<string> }> {
   const paused = deferred<{ pid: number; stream: Duplex }>()
-  const reading = fence.transaction(bench.pool(), makeGrant(key, 'a', 1), async (tx) => {
+  const reading = fence.transaction(bench.createPool(), makeGrant(key, 'a', 1), async (tx) => {
     const { pid } = (await tx.query('select pg_backend_pid() as pid')).rows[0]
     paused.resolve({ pid, stream: Object(tx).connection.stream.pause() })
     await tx.query(sql)
@@ -201,7 +201,7 @@ it.concurrent('a holder that froze while it received a large result is ended', a
   const [key, events] = [uniqueName(), [] as FenceEvent[]]
   const reader = await pausedReader(key, LARGE)
   const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 500 }
-  await postgresFence(options).transaction(bench.pool(), makeGrant(key, 'b', 2))
+  await postgresFence(options).transaction(bench.createPool(), makeGrant(key, 'b', 2))
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
   expect(await reader.resume()).toBe('failed')
 })
@@ -213,13 +213,13 @@ it.concurrent.each([
 ])('a waiter does not end a paused reader of %s', async (_, token, sql) => {
   const [key, options] = [uniqueName(), { onEvent() {}, [IDLE_LIMIT_OPTION]: 1 }]
   const reader = await pausedReader(key, sql)
-  const pool = bench.pool({ options: '-c lock_timeout=2s' })
-  const waited = await errorOf(postgresFence(options).transaction(pool, makeGrant(key, 'a', token)))
+  const pool = bench.createPool({ options: '-c lock_timeout=2s' })
+  const waited = await captureError(postgresFence(options).transaction(pool, makeGrant(key, 'a', token)))
   expect([waited, await reader.resume()]).toMatchObject([{ code: '55P03' }, 'committed'])
 })
 
 it.concurrent('fence.transaction sets no tcp_user_timeout, which would close a current holder that pauses its reading', async () => {
-  const { rows } = await fence.transaction(bench.pool(), makeGrant(uniqueName(), 'a'), (tx) =>
+  const { rows } = await fence.transaction(bench.createPool(), makeGrant(uniqueName(), 'a'), (tx) =>
     tx.query('show tcp_user_timeout'),
   )
   expect(rows).toEqual([{ tcp_user_timeout: '0' }])
@@ -228,11 +228,14 @@ it.concurrent('fence.transaction sets no tcp_user_timeout, which would close a c
 it.runIf(process.env.HOLDFAST_SOAK === '1').concurrent(
   'with the real idle limit, a frozen holder is ended after 30 s',
   async () => {
-    const [key, old, events] = [uniqueName(), await bench.session(), [] as FenceEvent[]]
+    const [key, old, events] = [uniqueName(), await bench.connect(), [] as FenceEvent[]]
     const sinceMs = performance.now()
     await old.query('begin')
     await fence.admit(old, makeGrant(key, 'a', 1))
-    await postgresFence({ onEvent: (event) => events.push(event) }).transaction(bench.pool(), makeGrant(key, 'b', 2))
+    await postgresFence({ onEvent: (event) => events.push(event) }).transaction(
+      bench.createPool(),
+      makeGrant(key, 'b', 2),
+    )
     expect(performance.now() - sinceMs).toBeGreaterThanOrEqual(30_000)
     expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
     await expect(old.query('commit')).rejects.toThrow()
@@ -240,8 +243,8 @@ it.runIf(process.env.HOLDFAST_SOAK === '1').concurrent(
 )
 
 it('onceInTransaction in repeated fenced transactions leaks no listeners on their connection', async () => {
-  const [pool, grant] = [bench.pool({ max: 1 }), makeGrant(uniqueName(), 'a')]
-  const records = bench.closing(postgresRecords(bench.pool()))
+  const [pool, grant] = [bench.createPool({ max: 1 }), makeGrant(uniqueName(), 'a')]
+  const records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
   const countListeners = () =>
     fence.transaction(pool, grant, (tx) =>
       onceInTransaction(tx, records, { key: uniqueName(), fingerprint: 'f' }, () => tx.listenerCount('error')),
@@ -253,8 +256,8 @@ it('onceInTransaction in repeated fenced transactions leaks no listeners on thei
 it.each(clientKinds)(
   'with $name, concurrent calls of onceInTransaction in one transaction each run once',
   async (kind) => {
-    const { client } = bench.closing(kind.open(bench.server.url))
-    const records = bench.closing(postgresRecords(client, { table: uniqueName('records') }))
+    const { client } = bench.closeAfterSuite(kind.open(bench.server.url))
+    const records = bench.closeAfterSuite(postgresRecords(client, { table: uniqueName('records') }))
     const ran: string[] = []
     const run = (tx: unknown, key: string) =>
       onceInTransaction(tx as never, records, { key, fingerprint: 'f' }, () => ran.push(key) && key)

@@ -5,10 +5,10 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
 import { type PostgresTransaction, postgresFence, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/postgres.js'
-import { expire, lenientClock } from '../../shared/sql/timing.js'
+import { createLenientClock, expireLease } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,
-  errorOf,
+  captureError,
   HOUR_MS,
   makeAcquireRequest,
   makeGrant,
@@ -20,7 +20,7 @@ const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 
 beforeAll(async () => {
-  const pool = bench.pool()
+  const pool = bench.createPool()
   await Promise.all(Array.from({ length: 10 }, () => fence.install(pool)))
   await pool.query('create table register (name text primary key, value text, fence bigint)')
 })
@@ -36,7 +36,7 @@ const queryOnly = (client: {
 
 const ways: Record<string, () => { run: Run; end(): Promise<void> }> = {
   pg() {
-    const pool = bench.pool()
+    const pool = bench.createPool()
     return {
       async run(work) {
         const tx = await pool.connect()
@@ -91,7 +91,7 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
       [Number.MAX_SAFE_INTEGER - 1, 'e'],
       [1, 'x'],
     ] as const) {
-      const error = await errorOf(admit(token, claim))
+      const error = await captureError(admit(token, claim))
       expect(error).toBeInstanceOf(StaleTokenError)
       expect(error).toMatchObject({ resource: key, token, admitted: Number.MAX_SAFE_INTEGER })
     }
@@ -137,9 +137,9 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
 
   it('rejects outside a transaction, on a pool, and for an invalid grant, which changes nothing', async () => {
     const key = uniqueName()
-    const pool = bench.pool()
+    const pool = bench.createPool()
     const sql = postgres(bench.server.url, { max: 1, onnotice: () => {} })
-    const session = await bench.session()
+    const session = await bench.connect()
     const outside =
       way === 'postgres.js' ? [sql] : way === 'pg' ? [pool, session] : [queryOnly(pool), queryOnly(session)]
     for (const db of outside) {
@@ -169,7 +169,7 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
 
 describe('simpler fences', () => {
   it('negative control: with a check before the write, an old holder can write last', async () => {
-    const [old, young] = [bench.pool({ max: 1 }), bench.pool({ max: 1 })]
+    const [old, young] = [bench.createPool({ max: 1 }), bench.createPool({ max: 1 })]
     await old.query("insert into register values ('naive', '', 0)")
     const check = async (db: typeof old, token: number) =>
       Number((await db.query("select fence from register where name = 'naive'")).rows[0].fence) <= token
@@ -187,7 +187,7 @@ describe('simpler fences', () => {
 
 describe('statement and verify', () => {
   it('verify takes rows as objects or as arrays, and refuses anything else', async () => {
-    const pool = await bench.session()
+    const pool = await bench.connect()
     const key = uniqueName()
     const { sql, params } = fence.statement(makeGrant(key, 'a', 5))
     await pool.query('begin')
@@ -203,7 +203,7 @@ describe('statement and verify', () => {
   })
 
   it('the resource can have another name than the key', async () => {
-    const pool = await bench.session()
+    const pool = await bench.connect()
     await pool.query('begin')
     await fence.admit(pool, makeGrant('some key', 'a', 5), { resource: 'orders' })
     await pool.query('commit')
@@ -215,7 +215,7 @@ describe('statement and verify', () => {
 
 describe('a fence column in the application’s own table', () => {
   const update = async (name: string, token: number, extra = 'true') => {
-    const pool = await bench.session()
+    const pool = await bench.connect()
     const { set, where, verify } = fence.predicate(makeGrant(name, `claim ${token}`, token))
     const text = `update register set value = 'by ${token}', ${set} where name = $1 and ${where} and ${extra}`
     const { rowCount } = await pool.query(text, [name])
@@ -239,7 +239,7 @@ describe('a fence column in the application’s own table', () => {
   it('the trigger refuses updates that lower the column without a check', async () => {
     await bench.server.sql('create table guarded (id int primary key, value text, fence bigint)')
     for (let i = 0; i < 2; i++) await bench.server.sql(fence.trigger({ table: 'guarded' }))
-    const misspelt = errorOf(bench.server.sql(fence.trigger({ table: 'guarded', column: 'fense' })))
+    const misspelt = captureError(bench.server.sql(fence.trigger({ table: 'guarded', column: 'fense' })))
     expect(await misspelt).toMatchObject({ code: '42703' })
     await bench.server.sql("insert into guarded values (1, 'new', null)")
     await bench.server.sql("update guarded set value = 'nine', fence = 9 where id = 1")
@@ -247,7 +247,7 @@ describe('a fence column in the application’s own table', () => {
     await bench.server.sql("update guarded set value = 'without a check' where id = 1")
     for (const bad of ['9', 'null', '-1']) {
       expect(
-        await errorOf(bench.server.sql(`update guarded set value = 'late', fence = ${bad} where id = 1`)),
+        await captureError(bench.server.sql(`update guarded set value = 'late', fence = ${bad} where id = 1`)),
       ).toMatchObject({
         code: 'HF001',
         message: expect.stringMatching(/stale token/),
@@ -258,26 +258,26 @@ describe('a fence column in the application’s own table', () => {
 
   it('when a table or function is missing, the error says what to do', async () => {
     const absent = postgresFence({ schema: 'absent', leases: { table: 'absent' } })
-    const session = await bench.session()
+    const session = await bench.connect()
     for (const tx of [session, queryOnly(session)]) {
       for (const [step, advice] of [
         [() => absent.admit(tx, makeGrant('k', 'a')), /call fence\.install\(pool\)/],
         [() => absent.whileHeld(tx, makeGrant('k', 'a')), /set the `leases` option/],
       ] as const) {
         await session.query('begin')
-        expect(await errorOf(step())).toMatchObject({ outcome: 'none', message: expect.stringMatching(advice) })
+        expect(await captureError(step())).toMatchObject({ outcome: 'none', message: expect.stringMatching(advice) })
         await session.query('rollback')
       }
     }
     await bench.server.sql('create table not_guarded (fence bigint)')
-    const trigger = errorOf(bench.server.sql(absent.trigger({ table: 'not_guarded' })))
+    const trigger = captureError(bench.server.sql(absent.trigger({ table: 'not_guarded' })))
     expect(await trigger).toMatchObject({ message: expect.stringMatching(/call fence\.install\(\)/) })
   })
 
   it('schema, table and column may have any name, and SQL in them is not executed', async () => {
     const odd = postgresFence({ schema: 'my "schema"', table: `odd '\\ table` })
-    await odd.install(bench.pool())
-    const pool = await bench.session()
+    await odd.install(bench.createPool())
+    const pool = await bench.connect()
     await pool.query('begin')
     await odd.admit(pool, makeGrant('k', 'a', 3))
     await pool.query('commit')
@@ -288,7 +288,7 @@ describe('a fence column in the application’s own table', () => {
     }
     await bench.server.sql(`insert into "my ""schema"""."T's" values (1, 5)`)
     const lowers = bench.server.sql(`update "my ""schema"""."T's" set "${column}" = 4`)
-    expect(await errorOf(lowers)).toMatchObject({ code: 'HF001' })
+    expect(await captureError(lowers)).toMatchObject({ code: 'HF001' })
     for (const bad of [{ table: '' }, { schema: 'x'.repeat(64) }, { table: 'a\0' }]) {
       expect(() => postgresFence(bad)).toThrow(InvalidArgumentError)
     }
@@ -297,17 +297,17 @@ describe('a fence column in the application’s own table', () => {
 
 describe('whileHeld', () => {
   it('no other client is granted the lease before the transaction ends, even after expiry; renewals go on', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const key = uniqueName()
     const token = await acquireOrThrow(store, key, 'a')
-    const pool = await bench.session()
+    const pool = await bench.connect()
     await pool.query('begin')
     await fence.whileHeld(pool, makeGrant(key, 'a', token))
     for (let i = 0; i < 3; i++) {
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
       expect(await store.acquire(makeAcquireRequest(key, `other ${i}`))).toMatchObject({ is: 'held' })
     }
-    await expire(store, key, 'a')
+    await expireLease(store, key, 'a')
     const next = store.acquire(makeAcquireRequest(key, 'b', { ttlMs: 3_000 }), { timeoutMs: 20_000 })
     let done = false
     void next.then(() => {
@@ -327,16 +327,16 @@ describe('whileHeld', () => {
   it.each(['release', 'withdrawal', 'handover'])(
     'a %s does not wait for the transaction, the next acquire does',
     async (how) => {
-      const store = bench.store({ clock: lenientClock() })
+      const store = bench.createStore({ clock: createLenientClock() })
       const key = uniqueName()
       const token = await acquireOrThrow(store, key, 'a')
-      const pool = await bench.session()
+      const pool = await bench.connect()
       await pool.query('begin')
       await fence.whileHeld(pool, makeGrant(key, 'a', token))
       if (how === 'release') expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       if (how === 'withdrawal') await store.withdraw(key, 'a')
       const next = makeAcquireRequest(key, 'b', how === 'handover' ? { replaces: 'a' } : {})
-      expect(await errorOf(store.acquire(next, { timeoutMs: 1_000 }))).toMatchObject({ outcome: 'none' })
+      expect(await captureError(store.acquire(next, { timeoutMs: 1_000 }))).toMatchObject({ outcome: 'none' })
       expect((await store.inspect(key))?.state).toBe(how === 'handover' ? 'held' : 'free')
       await pool.query('commit')
       expect((await store.acquire(next)).token).toBeGreaterThan(token)
@@ -344,14 +344,14 @@ describe('whileHeld', () => {
   )
 
   it('in a batch of acquires only the one whose lease is tied to a transaction waits', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const keys = Array.from({ length: 6 }, () => uniqueName())
     const tokens = await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'b')))
     const [tied = '', ...others] = keys
     const record = await store.inspect(tied)
-    const pool = await bench.session()
+    const pool = await bench.connect()
     await pool.query('begin')
     await fence.whileHeld(pool, makeGrant(tied, 'b', record?.token))
     await Promise.all(keys.map((key) => store.release(makeGrant(key, 'b'))))
@@ -366,11 +366,11 @@ describe('whileHeld', () => {
   })
 
   it('rejects for a grant whose lease has expired, was released, revoked or taken, or has another token', async () => {
-    const store = bench.store()
-    const pool = await bench.session()
+    const store = bench.createStore()
+    const pool = await bench.connect()
     const reason = async (key: string, claim: string, token: number) => {
       await pool.query('begin')
-      const error = await errorOf(fence.whileHeld(pool, makeGrant(key, claim, token)))
+      const error = await captureError(fence.whileHeld(pool, makeGrant(key, claim, token)))
       await pool.query('rollback')
       expect(error).toBeInstanceOf(LeaseLostError)
       return (error as LeaseLostError).reason
@@ -392,13 +392,13 @@ describe('whileHeld', () => {
   it.each(['repeatable read', 'serializable'])(
     'at %s it works if the lease was renewed since the transaction began, and rejects if another client has it',
     async (level) => {
-      const store = bench.store({ clock: lenientClock() })
+      const store = bench.createStore({ clock: createLenientClock() })
       const key = uniqueName()
       const token = await acquireOrThrow(store, key, 'a')
       const setExpiry = (us: string) =>
         bench.server.sql(`update holdfast_lease set expires_us = ${us} where key = $1`, [key])
       await setExpiry('granted_us') // the transactions see a ttl that is over
-      const [early, late] = [await bench.session(), await bench.session()]
+      const [early, late] = [await bench.connect(), await bench.connect()]
       for (const session of [early, late]) {
         await session.query(`begin isolation level ${level}`)
         await session.query('select from holdfast_lease')
@@ -407,25 +407,25 @@ describe('whileHeld', () => {
       expect(await store.renew([{ key, claim: 'a', ttlMs: 3_600_000 }])).toMatchObject([{ is: 'renewed' }])
       await fence.whileHeld(early, makeGrant(key, 'a', token))
       await store.release(makeGrant(key, 'a'))
-      expect(await errorOf(store.acquire(makeAcquireRequest(key, 'b'), { timeoutMs: 1_000 }))).toMatchObject({
+      expect(await captureError(store.acquire(makeAcquireRequest(key, 'b'), { timeoutMs: 1_000 }))).toMatchObject({
         outcome: 'none',
       })
       await early.query('commit')
       await acquireOrThrow(store, key, 'b')
-      expect(await errorOf(fence.whileHeld(late, makeGrant(key, 'a', token)))).toMatchObject({ code: '40001' })
+      expect(await captureError(fence.whileHeld(late, makeGrant(key, 'a', token)))).toMatchObject({ code: '40001' })
       await late.query('rollback')
     },
   )
 
   it('negative control: a SELECT of the lease in the transaction does not keep others out', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const key = uniqueName()
     const token = await acquireOrThrow(store, key, 'a')
-    const pool = await bench.session()
+    const pool = await bench.connect()
     await pool.query('begin')
     const { rows } = await pool.query('select from holdfast_lease where key = $1 and token = $2', [key, token])
     expect(rows).toHaveLength(1)
-    await expire(store, key, 'a')
+    await expireLease(store, key, 'a')
     expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'granted' })
     await pool.query('commit') // after another has been granted the lease
   })
@@ -433,14 +433,14 @@ describe('whileHeld', () => {
 
 describe('a holder that pauses', () => {
   it('its late write is refused by the fence, and overwrites newer data in a table without one', async () => {
-    const store = postgresStore(bench.pool())
+    const store = postgresStore(bench.createPool())
     const key = uniqueName()
     const holder = 'same-host:1'
     await bench.server.sql('create table plain_register (value text)')
     await bench.server.sql('create table fenced_register (value text)')
     for (const name of ['plain', 'fenced']) await bench.server.sql(`insert into ${name}_register values ('')`)
     const write = async (claim: string, token: number) => {
-      const pool = await bench.session()
+      const pool = await bench.connect()
       await pool.query(`update plain_register set value = '${claim}'`)
       await pool.query('begin')
       try {

@@ -5,14 +5,14 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { type Client, type Engine, entranceCases } from '../../../fence/entrance-cases.js'
+import { type Client, defineEntryPointTests, type Engine } from '../../../fence/entry-point-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { LATEST, loadOrms, ONLY_ON_POSTGRES, ORMS } from '../../shared/sql/opened-orm.js'
-import { ormCases } from '../../shared/sql/orm-cases.js'
-import { pgPool } from '../clients.js'
+import { LATEST_ORMS, loadOrms, ORMS, POSTGRES_ONLY_ORMS } from '../../shared/sql/opened-orm.js'
+import { defineOrmTests } from '../../shared/sql/orm-cases.js'
+import { createPgPool } from '../clients.js'
 import { makeGrant, PostgresFixture } from '../harness.js'
-import { prisma8Cases } from './prisma8-cases.js'
-import { rareStatementCases } from './rare-statement-cases.js'
+import { definePrisma8Tests } from './prisma8-cases.js'
+import { defineRareStatementTests } from './rare-statement-cases.js'
 
 // The pools of all entrances are open together, with up to ten connections each.
 const bench = PostgresFixture.forSuite({ settings: ['max_connections = 600'] })
@@ -21,24 +21,24 @@ beforeAll(() => bench.server.sql('create table notes (id text primary key)'))
 const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
 const has = async (id: string) => (await bench.server.sql('select from notes where id = $1', [id])).length > 0
 
-ormCases([...ORMS, ...ONLY_ON_POSTGRES, ...LATEST], {
-  place,
-  fence: (table) => postgresFence({ table }),
-  records: (table) => bench.closing(postgresRecords(bench.pool(), { table })),
-  store: postgresStore,
-  leases: () => bench.closing(postgresStore(bench.pool())),
-  has,
+defineOrmTests([...ORMS, ...POSTGRES_ONLY_ORMS, ...LATEST_ORMS], {
+  ormOptions: place,
+  createFence: (table) => postgresFence({ table }),
+  createRecords: (table) => bench.closeAfterSuite(postgresRecords(bench.createPool(), { table })),
+  createStore: postgresStore,
+  leases: () => bench.closeAfterSuite(postgresStore(bench.createPool())),
+  hasNote: has,
 })
-rareStatementCases([...ORMS, 'Prisma 7', ...LATEST], bench)
-prisma8Cases(bench, has)
+defineRareStatementTests([...ORMS, 'Prisma 7', ...LATEST_ORMS], bench)
+definePrisma8Tests(bench, has)
 
 it('a Prisma extension that opens a transaction for each statement is rejected, with what to pass', async () => {
   const orm = await (await loadOrms()).prismaWithTenant(place())
   onTestFinished(async () => void (await orm.close()))
   const [fence, grant] = [postgresFence({ table: 'fence_0' }), makeGrant('tenant', 'a')]
-  await fence.install(bench.pool())
-  await bench.store().acquire({ ...grant, ttlMs: 60_000 })
-  const records = bench.closing(postgresRecords(bench.pool()))
+  await fence.install(bench.createPool())
+  await bench.createStore().acquire({ ...grant, ttlMs: 60_000 })
+  const records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
   for (const call of [
     (tx: never) => fence.admit(tx, grant),
     (tx: never) => fence.whileHeld(tx, grant),
@@ -57,7 +57,7 @@ describe('every entrance', () => {
 
   function driver({ user, max = 10 }: { user?: string; max?: number } = {}): Client {
     const url = Object.assign(new URL(bench.server.url), user && { username: user })
-    const pool = pgPool(url.href, { max })
+    const pool = createPgPool(url.href, { max })
     return {
       async transaction(work) {
         const tx = await pool.connect()
@@ -81,47 +81,47 @@ describe('every entrance', () => {
   const onPool = (pool: { end(): unknown }): Client => ({ pool, transaction: Promise.reject, close: () => pool.end() })
 
   const engine: Engine = {
-    fence: postgresFence,
+    createFence: postgresFence,
     async install(fence) {
-      await fence.install(bench.pool() as never)
+      await fence.install(bench.createPool() as never)
       await bench.server.sql(`create role first login; create role second login;
         grant select, insert, update on holdfast_fence, notes to first, second`)
     },
-    ask,
-    connectionId: 'select pg_backend_pid()::text as id',
-    async kill(pid) {
+    queryValue: ask,
+    connectionIdSql: 'select pg_backend_pid()::text as id',
+    async killConnection(pid) {
       const terminate = 'select pg_terminate_backend(pid) from pg_stat_activity where pid = $1'
       await waitUntil('the backend has exited', async () => (await bench.server.sql(terminate, [pid])).length === 0)
     },
-    has,
+    hasNote: has,
     driver,
-    raisesOutside: true,
-    untilWaiting: (count) =>
+    raisesTokenOutsideTransaction: true,
+    waitForLockWaits: (count) =>
       waitUntil(
         'lock waits',
         async () => (await bench.server.sql('select from pg_locks where not granted')).length >= count,
       ),
-    async admitAsBefore(tx, grant) {
+    async legacyAdmit(tx, grant) {
       const fence = postgresFence()
       const { sql, params } = fence.statement(grant)
       fence.verify((await createClientExecutor(tx).query(sql, params)).rows)
     },
-    limits: [
+    lockTimeoutStatements: [
       ["set local lock_timeout = '3s'", /due to lock timeout/],
       ["set local statement_timeout = '3s'", /due to statement timeout/],
     ],
-    limit: "select current_setting('lock_timeout') as ms",
+    lockTimeoutSql: "select current_setting('lock_timeout') as ms",
   }
 
-  const close = entranceCases(engine, {
-    'fence.transaction on pg': () => onPool(pgPool(bench.server.url)),
+  const close = defineEntryPointTests(engine, {
+    'fence.transaction on pg': () => onPool(createPgPool(bench.server.url)),
     'fence.transaction on postgres.js 3': () => onPool(postgres(bench.server.url)),
     'fence.transaction on postgres.js 4': () => onPool(postgres4(bench.server.url)),
     pg: driver,
     'postgres.js 3': () => onPostgresJs(postgres(bench.server.url)),
     'postgres.js 4': () => onPostgresJs(postgres4(bench.server.url) as never),
     ...Object.fromEntries(
-      ([...ORMS, ...LATEST, 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'] as const).map((name) => [
+      ([...ORMS, ...LATEST_ORMS, 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'] as const).map((name) => [
         name,
         async () => (await (await loadOrms())[name](place())) as unknown as Client,
       ]),

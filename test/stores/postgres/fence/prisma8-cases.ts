@@ -9,7 +9,7 @@ import * as postgres from '../../../../src/stores/postgres/index.js'
 import { sqliteFence, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
 import { OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
 import { LATEST_FOLDER } from '../../shared/sql/opened-orm.js'
-import { reasonOf } from '../../shared/sql/orm-cases.js'
+import { expectRejection } from '../../shared/sql/orm-cases.js'
 import { makeGrant, type PostgresFixture, uniqueName } from '../harness.js'
 
 // biome-ignore lint/suspicious/noExplicitAny: the packages of test/clients are compiled separately
@@ -18,7 +18,7 @@ type Untyped = any
 const ONCE = { key: 'k', fingerprint: 'f' }
 
 /** `has` says whether `notes` has a row. */
-export function prisma8Cases(bench: PostgresFixture, has: (id: string) => Promise<boolean>): void {
+export function definePrisma8Tests(bench: PostgresFixture, has: (id: string) => Promise<boolean>): void {
   // The name has a placeholder, at which no statement may be split.
   const fence = postgres.postgresFence({ table: 'prisma $1 \\' })
 
@@ -36,7 +36,7 @@ export function prisma8Cases(bench: PostgresFixture, has: (id: string) => Promis
 
   describe('only Prisma 8', () => {
     beforeAll(() =>
-      Promise.all([fence.install(bench.pool()), bench.server.sql('create table replies (id text, note text)')]),
+      Promise.all([fence.install(bench.createPool()), bench.server.sql('create table replies (id text, note text)')]),
     )
 
     it.each<[string, (tx: object, query: unknown) => Untyped]>([
@@ -59,7 +59,7 @@ export function prisma8Cases(bench: PostgresFixture, has: (id: string) => Promis
     it("a transaction of Prisma 8's runtime is rejected, with what to pass", async () => {
       const connection = await (await connect()).runtime().connection()
       const tx = await connection.transaction()
-      const error = await reasonOf(() => fence.admit(tx, makeGrant('runtime', 'a')))
+      const error = await expectRejection(() => fence.admit(tx, makeGrant('runtime', 'a')))
       await tx.rollback()
       await connection.release()
       expect(error).toBeInstanceOf(InvalidArgumentError)
@@ -69,7 +69,7 @@ export function prisma8Cases(bench: PostgresFixture, has: (id: string) => Promis
     it('everything that takes a pool of Postgres rejects Prisma 8, and shows the line to write', async () => {
       const db = await connect()
       for (const create of [
-        () => postgres.postgresStore(bench.pool(), { listen: db }),
+        () => postgres.postgresStore(bench.createPool(), { listen: db }),
         () => postgres.postgresRecords(db),
         () => postgres.postgresChanges(db),
         () => postgres.postgresJournal(db, { async save() {} }),
@@ -96,7 +96,7 @@ export function prisma8Cases(bench: PostgresFixture, has: (id: string) => Promis
         ({ orm, enums, query, execute }) => sqliteFence().admit({ orm, enums, query, execute } as never, grant),
       ]
       for (const call of calls) {
-        const error = await reasonOf(() => db.transaction(call))
+        const error = await expectRejection(() => db.transaction(call))
         expect(String(error), String(call)).toMatch(/^InvalidArgumentError: .*Prisma 8.* only on Postgres/)
       }
     })
@@ -123,14 +123,14 @@ export function prisma8Cases(bench: PostgresFixture, has: (id: string) => Promis
       const [db, id] = [await connect(), uniqueName()]
       await db.transaction(async (tx: Untyped) => {
         await tx.orm.public.Note.create({ id })
-        await reasonOf(() => tx.orm.public.Note.create({ id }))
+        await expectRejection(() => tx.orm.public.Note.create({ id }))
       })
       expect(await has(id)).toBe(false)
     })
 
     it('a nested write of Prisma 8 on the client of fence.transaction survives the rollback', async () => {
       const id = uniqueName()
-      const running = fence.transaction(bench.pool(), makeGrant(id, 'a'), async (client) => {
+      const running = fence.transaction(bench.createPool(), makeGrant(id, 'a'), async (client) => {
         const db = await connect({ pg: client })
         await db.orm.public.Note.create({ id, replies: (replies: Untyped) => replies.create([{ id }]) })
         throw new Error('the work failed')

@@ -6,7 +6,7 @@ import { postgresFence } from '../../../../src/stores/postgres/index.js'
 import {
   definePruneTests,
   grantWithToken,
-  intercepting,
+  interceptMethod,
   OLD_TOKEN,
   OLDER_THAN_A_WEEK,
   RECENT_TOKEN,
@@ -17,7 +17,7 @@ import { PostgresFixture, uniqueName } from '../harness.js'
 const bench = PostgresFixture.forSuite()
 
 definePruneTests(() => {
-  const [table, pool] = [uniqueName('fence'), bench.pool()]
+  const [table, pool] = [uniqueName('fence'), bench.createPool()]
   const fence = postgresFence({ table })
   return {
     write: (grant) => fence.transaction(pool, grant),
@@ -25,7 +25,7 @@ definePruneTests(() => {
       pool.query(`insert into ${table} select unnest($1::text[]), $2, 'a'`, [resources, token]),
     prune: (options, before) =>
       fence.prune(
-        intercepting(pool, 'query', (sql) => String(sql).includes('delete') && before?.()),
+        interceptMethod(pool, 'query', (sql) => String(sql).includes('delete') && before?.()),
         options,
       ),
     stored: async () => (await pool.query(`select resource from ${table}`)).rows.map(({ resource }) => resource),
@@ -33,7 +33,7 @@ definePruneTests(() => {
 })
 
 async function withOldRows() {
-  const [table, pool] = [uniqueName('fence'), bench.pool()]
+  const [table, pool] = [uniqueName('fence'), bench.createPool()]
   const fence = postgresFence({ table })
   await fence.transaction(pool, [grantWithToken('a', OLD_TOKEN), grantWithToken('b', OLD_TOKEN)])
   return { table, pool, fence }
@@ -54,7 +54,7 @@ it.each(['read committed', 'serializable'])(
   'at %s, prune keeps a row that is raised after its snapshot',
   async (level) => {
     const { table, pool, fence } = await withOldRows()
-    const [pausing, pruner] = [await bench.session(), await bench.session()]
+    const [pausing, pruner] = [await bench.connect(), await bench.connect()]
     await pool.query(`create or replace function pause() returns trigger language plpgsql
       as 'begin perform pg_advisory_xact_lock(1); return null; end';
     create trigger pause before delete on ${table} execute function pause()`)
@@ -73,7 +73,7 @@ it.each([OLD_TOKEN, RECENT_TOKEN])(
   'a fenced transaction waits for the batch that deletes its row, and stores its token (%#)',
   async (token) => {
     const { pool, fence } = await withOldRows()
-    const pruner = await bench.session()
+    const pruner = await bench.connect()
     await pruner.query('begin')
     await fence.prune(pruner, OLDER_THAN_A_WEEK)
     const writing = fence.transaction(pool, grantWithToken('a', token))
@@ -86,7 +86,7 @@ it.each([OLD_TOKEN, RECENT_TOKEN])(
 
 it('prune names a missing privilege, and a missing db', async () => {
   const { table, fence } = await withOldRows()
-  const writer = await bench.session()
+  const writer = await bench.connect()
   await writer.query(`create role writer; grant select, insert, update on ${table} to writer; set role writer`)
   await expect(fence.prune(writer, OLDER_THAN_A_WEEK)).rejects.toThrow(`DELETE on "public"."${table}"`)
   await expect(fence.prune(OLDER_THAN_A_WEEK as never, undefined as never)).rejects.toThrow(

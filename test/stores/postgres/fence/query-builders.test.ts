@@ -13,7 +13,7 @@ const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 
 beforeAll(async () => {
-  await fence.install(bench.pool())
+  await fence.install(bench.createPool())
   await bench.server.sql('create table reports (id text primary key, body text)')
 })
 
@@ -24,7 +24,7 @@ type Write = (grant: Grant, id: string, body: string) => Promise<unknown>
 
 const builders: Record<string, () => { write: Write; end(): Promise<unknown> }> = {
   drizzle() {
-    const db = drizzle(bench.pool())
+    const db = drizzle(bench.createPool())
     return {
       write: (grant, id, body) =>
         db.transaction(async (tx) => {
@@ -45,7 +45,7 @@ const builders: Record<string, () => { write: Write; end(): Promise<unknown> }> 
 
   kysely() {
     const db = new Kysely<{ reports: { id: string; body: string } }>({
-      dialect: new PostgresDialect({ pool: bench.pool() }),
+      dialect: new PostgresDialect({ pool: bench.createPool() }),
     })
     return {
       write: (grant, id, body) =>

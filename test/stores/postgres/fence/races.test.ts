@@ -8,8 +8,8 @@ import type { Grant } from '../../../../src/protocol/contract.js'
 import { guardNewTransaction } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
 import { type FenceEvent, type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { begin, commitAhead, untilBlocked } from '../blocking.js'
-import { errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
+import { beginTransaction, commitOnceBlocked, waitUntilBlocked } from '../blocking.js'
+import { captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
 
@@ -20,12 +20,12 @@ const admit = (tx: PostgresTransaction, grant: Grant, options: object = {}) =>
 /** The fence has stored the token of `old`. */
 async function grants(): Promise<{ old: Grant; next: Grant }> {
   const old = makeGrant(uniqueName(), 'old', 1)
-  await postgresFence().transaction(bench.pool(), old)
+  await postgresFence().transaction(bench.createPool(), old)
   return { old, next: makeGrant(old.key, 'next', 2) }
 }
 
 async function admitted(grant: Grant, concurrent = false): Promise<pg.PoolClient> {
-  const tx = await begin(bench)
+  const tx = await beginTransaction(bench)
   await admit(tx, grant, { concurrent })
   return tx
 }
@@ -33,7 +33,7 @@ async function admitted(grant: Grant, concurrent = false): Promise<pg.PoolClient
 /** A transaction of `fence.statement`, which takes no advisory lock. */
 function withRowLock(grant: Grant): Promise<pg.PoolClient> {
   const { sql, params } = postgresFence().statement(grant)
-  return begin(bench, sql, params)
+  return beginTransaction(bench, sql, params)
 }
 
 describe.each([
@@ -44,7 +44,7 @@ describe.each([
     const { old } = await grants()
     const blocker = await admitted(old)
     const admitting = admitted(old, concurrent)
-    expect(await untilBlocked(bench, admitting)).toEqual([lock])
+    expect(await waitUntilBlocked(bench, admitting)).toEqual([lock])
     await blocker.query('commit')
     await admitting
   })
@@ -54,8 +54,8 @@ describe.each([
     const [blocker, events] = [await withRowLock(old), [] as FenceEvent[]]
     const { pid } = (await blocker.query('select pg_backend_pid() as pid')).rows[0]
     const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 1 }
-    const admitting = admit(await begin(bench), old, options)
-    expect(await untilBlocked(bench, admitting)).toEqual(['transactionid ShareLock'])
+    const admitting = admit(await beginTransaction(bench), old, options)
+    expect(await waitUntilBlocked(bench, admitting)).toEqual(['transactionid ShareLock'])
     await waitUntil('a report that names the blocker', () =>
       events.some((event) => event.type === 'fence-blocked' && event.connections.includes(pid)),
     )
@@ -66,10 +66,10 @@ describe.each([
 
 it('if its blocker commits just after the fast path, a check still makes later ones queue in order', async () => {
   const { old, next } = await grants()
-  const [blocker, tx] = [await admitted(old), await begin(bench)]
+  const [blocker, tx] = [await admitted(old), await beginTransaction(bench)]
   await admit({ query: (text, values) => tx.query(text, values).finally(() => blocker.query('commit')) }, old)
   const later = admitted(next)
-  expect(await untilBlocked(bench, later)).toEqual(['advisory ExclusiveLock'])
+  expect(await waitUntilBlocked(bench, later)).toEqual(['advisory ExclusiveLock'])
   await tx.query('commit')
   await later
 })
@@ -78,9 +78,9 @@ it('behind a waiting new holder, a check with the old token waits on the server 
   const { old, next } = await grants()
   const blocker = await admitted(old, true)
   const taking = admitted(next)
-  await untilBlocked(bench, taking)
-  const late = errorOf(admitted(old, true))
-  await untilBlocked(bench, late, 2)
+  await waitUntilBlocked(bench, taking)
+  const late = captureError(admitted(old, true))
+  await waitUntilBlocked(bench, late, 2)
   await blocker.query('commit')
   await (await taking).query('commit')
   expect(await late).toBeInstanceOf(StaleTokenError)
@@ -88,14 +88,14 @@ it('behind a waiting new holder, a check with the old token waits on the server 
 
 it('a check with the old token does not pass a new holder that pauses between two slices of its wait', async () => {
   const { old, next } = await grants()
-  const [blocker, tx] = [await admitted(old, true), await begin(bench)]
+  const [blocker, tx] = [await admitted(old, true), await beginTransaction(bench)]
   let late: Promise<unknown> | undefined
   async function query(text: string, values?: unknown[]) {
     const result = await tx.query(text, values)
     // A slice has timed out, so the new holder has left the server's queue. Only the gate stops the old token.
     if (text.startsWith('do ') && late === undefined) {
-      late = errorOf(admitted(old, true))
-      await untilBlocked(bench, late)
+      late = captureError(admitted(old, true))
+      await waitUntilBlocked(bench, late)
       await blocker.query('commit')
     }
     return result
@@ -108,9 +108,9 @@ it('a check with the old token does not pass a new holder that pauses between tw
 it('behind a shared row lock of Holdfast 0.3.0, a new holder waits on the server', async () => {
   const { old, next } = await grants()
   // If the blocker changed the row, the check would already wait at its insert.
-  const blocker = await begin(bench, 'select from holdfast_fence where resource = $1 for share', [old.key])
+  const blocker = await beginTransaction(bench, 'select from holdfast_fence where resource = $1 for share', [old.key])
   const taking = admitted(next)
-  expect(await untilBlocked(bench, taking)).toEqual(['transactionid ShareLock'])
+  expect(await waitUntilBlocked(bench, taking)).toEqual(['transactionid ShareLock'])
   await blocker.query('commit')
   await taking
 })
@@ -120,8 +120,8 @@ it('without PL/pgSQL, a concurrent check is rejected if a new holder with only t
   await bench.server.sql(
     'revoke usage on language plpgsql from public; create role plain; grant all on holdfast_fence to plain',
   )
-  const [blocker, tx] = [await withRowLock(next), await begin(bench, 'set local role plain')]
-  await expect(commitAhead(bench, blocker, admit(tx, old, { concurrent: true }))).rejects.toThrow(StaleTokenError)
+  const [blocker, tx] = [await withRowLock(next), await beginTransaction(bench, 'set local role plain')]
+  await expect(commitOnceBlocked(bench, blocker, admit(tx, old, { concurrent: true }))).rejects.toThrow(StaleTokenError)
 })
 
 it('with postgres.js 3, the guard rejects a new transaction that a commit just ahead of it ends', async () => {

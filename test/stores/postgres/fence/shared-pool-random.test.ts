@@ -1,7 +1,7 @@
 // Fenced and ordinary transactions share a pool, while Postgres closes connections at random.
-import { sharedPoolCases } from '../../../faults/shared-pool/cases.js'
+import { defineSharedPoolTests } from '../../../faults/shared-pool/cases.js'
 import { PostgresFixture } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
 
-sharedPoolCases('postgres', () => bench.server.url)
+defineSharedPoolTests('postgres', () => bench.server.url)

@@ -4,10 +4,16 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type PostgresClient, postgresFence } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/printed.js'
-import { expectToWait, PAST_LIMIT_MS, type SilentWay, silenceCases, stage } from '../../../fence/silence-cases.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
+import {
+  createSilenceFixture,
+  defineSilenceTests,
+  expectLockWaitSurvives,
+  PAST_RESPONSE_TIMEOUT_MS,
+  type SilenceTarget,
+} from '../../../fence/silence-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { pgPool } from '../clients.js'
+import { createPgPool } from '../clients.js'
 import { PostgresFixture } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
@@ -19,7 +25,7 @@ const shared = {
   port: () => bench.server.port,
   wait: /lock_not_available/,
   async lockTable() {
-    const migration = await bench.session()
+    const migration = await bench.connect()
     await migration.query('begin; lock table holdfast_fence')
     const waiters = "select from pg_locks where not granted and locktype = 'relation'"
     return {
@@ -29,12 +35,15 @@ const shared = {
   },
 }
 
-const onPg = (user = 'postgres', wrap = (pool: pg.Pool): PostgresClient => pool): SilentWay => ({
+const onPg = (user = 'postgres', wrap = (pool: pg.Pool): PostgresClient => pool): SilenceTarget => ({
   ...shared,
-  before: [CHECK],
+  setupStatements: [CHECK],
   closesConnections: true,
   open(port, max, options) {
-    const [fence, pool] = [postgresFence(options), pgPool(bench.by({ port }).replace('postgres@', `${user}@`), { max })]
+    const [fence, pool] = [
+      postgresFence(options),
+      createPgPool(bench.urlThrough({ port }).replace('postgres@', `${user}@`), { max }),
+    ]
     const client = wrap(pool) as pg.Pool
     return {
       transaction: (grant, work) => fence.transaction(client, grant, (tx) => work?.((sql) => tx.query(sql))),
@@ -43,13 +52,13 @@ const onPg = (user = 'postgres', wrap = (pool: pg.Pool): PostgresClient => pool)
   },
 })
 
-describe('with pg', () => silenceCases(onPg()))
+describe('with pg', () => defineSilenceTests(onPg()))
 
 describe('a begin of pg without a response', () => {
   /** The pool has `idle` idle connections, and room for `max` in all. */
   async function stageWith(idle: number, max: number, wrap = (pool: pg.Pool): PostgresClient => pool) {
     const pools: pg.Pool[] = []
-    const staged = await stage(
+    const staged = await createSilenceFixture(
       onPg('postgres', (pool) => {
         pools.push(pool)
         return wrap(pool)
@@ -71,7 +80,7 @@ describe('a begin of pg without a response', () => {
     const [work, stalling] = [vi.fn(), address.stallAt(BEGIN)]
     const call = client.transaction(grant, work)
     const stalled = await stalling
-    await clock.advance(PAST_LIMIT_MS)
+    await clock.advance(PAST_RESPONSE_TIMEOUT_MS)
     await call
     await waitUntil('the closed connection', () => stalled.isClosed)
     expect(work).toHaveBeenCalledOnce()
@@ -103,12 +112,12 @@ describe.each([
   [3, postgres],
   [4, postgres4 as unknown as typeof postgres],
 ])('with postgres.js %i', (_, connect) =>
-  silenceCases({
+  defineSilenceTests({
     ...shared,
-    before: [BEGIN, CHECK],
+    setupStatements: [BEGIN, CHECK],
     closesConnections: false,
     open(port, max, options) {
-      const [fence, sql] = [postgresFence(options), connect(bench.by({ port }), { max, onnotice() {} })]
+      const [fence, sql] = [postgresFence(options), connect(bench.urlThrough({ port }), { max, onnotice() {} })]
       return {
         transaction: (grant, work) => fence.transaction(sql, grant, (tx) => work?.((text) => tx.unsafe(text))),
         end: () => sql.end({ timeout: 0 }),
@@ -119,12 +128,12 @@ describe.each([
 
 it('a role without PL/pgSQL waits for the row in one piece, which has no limit', async () => {
   const fence = postgresFence()
-  await fence.install(bench.pool())
+  await fence.install(bench.createPool())
   await bench.server.sql(`create role plain login; grant all on holdfast_fence to plain;
     revoke usage on language plpgsql from public`)
-  const [way, other] = [onPg('plain'), await bench.session()]
+  const [way, other] = [onPg('plain'), await bench.connect()]
   // `statement` locks only the row.
-  const lockingTheRow: SilentWay['open'] = () => ({
+  const lockingTheRow: SilenceTarget['open'] = () => ({
     async transaction(grant, work) {
       const { sql, params } = fence.statement(grant)
       await other.query('begin')
@@ -134,7 +143,7 @@ it('a role without PL/pgSQL waits for the row in one piece, which has no limit',
     },
     end() {},
   })
-  await expectToWait(
+  await expectLockWaitSurvives(
     {
       ...way,
       wait: /admitted as \(/,

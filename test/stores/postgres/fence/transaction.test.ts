@@ -5,7 +5,7 @@ import postgres from 'postgres'
 import { beforeAll, describe, expect, expectTypeOf, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
-import { transactionCases, type Way } from '../../../fence/transaction-cases.js'
+import { defineFenceTransactionTests, type FenceTransactionTarget } from '../../../fence/transaction-cases.js'
 import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
@@ -25,9 +25,9 @@ const shared = {
 
 describe.each(['read committed', 'repeatable read'])('with pg, at %s', (isolation) => {
   const fence = postgresFence({ schema: 'fence_of_pg' })
-  let way: Way
+  let way: FenceTransactionTarget
   beforeAll(() => {
-    const pool = bench.pool({ options: `-c default_transaction_isolation=${isolation.replace(' ', '\\ ')}` })
+    const pool = bench.createPool({ options: `-c default_transaction_isolation=${isolation.replace(' ', '\\ ')}` })
     way = {
       ...shared,
       commitsTokenFirst: isolation !== 'read committed',
@@ -35,10 +35,10 @@ describe.each(['read committed', 'repeatable read'])('with pg, at %s', (isolatio
         fence.transaction(pool, grant, work && ((tx) => work((sql) => tx.query(sql)))) as Promise<never>,
     }
   })
-  transactionCases(() => way)
+  defineFenceTransactionTests(() => way)
 
   it('the server would end it after 30 s without a statement, and the setting ends with it', async () => {
-    const pool = bench.pool({ max: 1 })
+    const pool = bench.createPool({ max: 1 })
     const setting = 'show idle_in_transaction_session_timeout'
     const key = uniqueName()
     // A new key, a repeated token, and a new token.
@@ -52,20 +52,20 @@ describe.each(['read committed', 'repeatable read'])('with pg, at %s', (isolatio
 
 describe('with postgres.js', () => {
   const fence = postgresFence({ schema: 'fence_of_postgres_js' })
-  let way: Way
+  let way: FenceTransactionTarget
   let sql: postgres.Sql
   beforeAll(() => {
     const events = new EventEmitter()
     sql = postgres(bench.server.url, { max: 10, onnotice: () => {}, onclose: () => events.emit('close') })
-    bench.closing({ close: () => sql.end({ timeout: 1 }) })
+    bench.closeAfterSuite({ close: () => sql.end({ timeout: 1 }) })
     way = {
       ...shared,
-      nextClose: () => once(events, 'close'),
+      waitForNextClose: () => once(events, 'close'),
       transaction: (grant, work) =>
         fence.transaction(sql, grant, work && ((tx) => work(async (text) => tx.unsafe(text)))) as Promise<never>,
     }
   })
-  transactionCases(() => way)
+  defineFenceTransactionTests(() => way)
 
   it('the server would end it after 30 s without a statement', async () => {
     const setting = await way.transaction(makeGrant(uniqueName(), 'a'), (query) =>
@@ -95,7 +95,7 @@ describe('with postgres.js', () => {
     const key = uniqueName()
     const frozen = fence.transaction(sql, makeGrant(key, 'a', 1), (tx) =>
       work(tx, key, async () => {
-        await Promise.all([way.nextClose?.(), tx.unsafe(way.shortIdleLimit)])
+        await Promise.all([way.waitForNextClose?.(), tx.unsafe(way.shortIdleLimit)])
         // Makes the pool replace the closed connection.
         await Promise.all(Array.from({ length: 12 }, () => way.transaction(makeGrant(key, 'b', 2))))
       }),
@@ -123,7 +123,7 @@ describe('with postgres.js', () => {
 })
 
 it('admit takes a list of grants, and admit and whileHeld refuse a grant with a limit', async () => {
-  const [fence, pool] = [postgresFence(), bench.pool()]
+  const [fence, pool] = [postgresFence(), bench.createPool()]
   const [a, b] = [makeGrant(uniqueName(), 'a', 2), makeGrant(uniqueName(), 'b', 2)]
   await fence.transaction(pool, makeGrant(uniqueName(), 'c'), async (tx) => {
     await fence.admit(tx, [b, a])
@@ -136,7 +136,7 @@ it('admit takes a list of grants, and admit and whileHeld refuse a grant with a 
 })
 
 it('transaction refuses a single connection', async () => {
-  const refused = postgresFence().transaction((await bench.session()) as never, makeGrant(uniqueName(), 'a'))
+  const refused = postgresFence().transaction((await bench.connect()) as never, makeGrant(uniqueName(), 'a'))
   await expect(refused).rejects.toThrow(/must be a pool/i)
 })
 

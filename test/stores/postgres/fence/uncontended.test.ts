@@ -9,19 +9,19 @@ import type { Grant } from '../../../../src/protocol/contract.js'
 import { guardTransaction } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { FenceChecker } from '../../../../src/stores/postgres/fence/check.js'
 import { type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { PgBouncer, PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
-import { pgPool } from '../clients.js'
-import { errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
+import { createPgPool } from '../clients.js'
+import { captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 const concurrent = postgresFence({ concurrent: true })
 
-beforeAll(() => fence.install(bench.pool()))
+beforeAll(() => fence.install(bench.createPool()))
 
 async function begin(isolation = 'read committed'): Promise<pg.PoolClient> {
-  const tx = await bench.session()
+  const tx = await bench.connect()
   await tx.query(`begin isolation level ${isolation}`)
   onTestFinished(async () => void (await tx.query('rollback')))
   return tx
@@ -47,7 +47,7 @@ describe.each([
   { client: 'a client that hides its transaction status', extra: 1 },
 ])('the statements of an uncontended check with $client', ({ extra }) => {
   async function counts(check: (pool: never, tx: pg.PoolClient, grant: Grant) => Promise<unknown>) {
-    const [key, session] = [uniqueName(), await bench.session()]
+    const [key, session] = [uniqueName(), await bench.connect()]
     let count = 0
     const tx = {
       ...observed(session, (text) => (count += Number(!/^(begin|commit)$/.test(text)))),
@@ -109,7 +109,7 @@ it('a resource that is admitted repeatedly counts once among the 64 with advisor
 
 it('behind a row lock of Holdfast 0.3.0, the fast path does not wait, so that the waiter can find its blocker', async () => {
   const [key, old, next] = [uniqueName(), await begin(), await begin()]
-  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
+  await fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))
   await old.query('select from holdfast_fence where resource = $1 for share', [key])
   await next.query("set local lock_timeout = '10s'")
   await fence.admit(
@@ -117,7 +117,7 @@ it('behind a row lock of Holdfast 0.3.0, the fast path does not wait, so that th
     makeGrant(key, 'b', 2),
   )
   await next.query('commit')
-  await expect(fence.transaction(bench.pool(), makeGrant(key, 'a', 1))).rejects.toThrow(StaleTokenError)
+  await expect(fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))).rejects.toThrow(StaleTokenError)
 })
 
 it.each([
@@ -128,7 +128,7 @@ it.each([
   const [key, old, next] = [uniqueName(), await begin(), await begin()]
   const { sql, params } = fence.statement(makeGrant(key, 'a', 2))
   await old.query(sql, [...params])
-  const admitting = errorOf(concurrent.admit(next, makeGrant(key, asked.claim, asked.token)))
+  const admitting = captureError(concurrent.admit(next, makeGrant(key, asked.claim, asked.token)))
   await waitUntil('a wait', async () => (await bench.server.sql('select from pg_locks where not granted')).length)
   await old.query('commit')
   expect(((await admitting) as StaleTokenError | undefined)?.code).toBe(asked.code)
@@ -139,16 +139,16 @@ it.each([
   { isBlocked: false, code: undefined },
 ])('at REPEATABLE READ, a new holder fails only if the old one commits after the first step: %j', async (example) => {
   const [key, old, next] = [uniqueName(), await begin(), await begin('repeatable read')]
-  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
+  await fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))
   if (example.isBlocked) await concurrent.admit(old, makeGrant(key, 'a', 1))
   const tx: PostgresTransaction = observed(next, () => old.query('commit'))
-  const error = await errorOf(fence.admit(tx, makeGrant(key, 'b', 2)))
+  const error = await captureError(fence.admit(tx, makeGrant(key, 'b', 2)))
   expect((error as pg.DatabaseError | undefined)?.code).toBe(example.code)
 })
 
 it('with concurrent, only the wait takes the exclusive lock after the fast path has failed', async () => {
   const [key, first, second] = [uniqueName(), await begin(), await begin()]
-  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
+  await fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))
   await fence.admit(first, makeGrant(key, 'b', 2))
   const marksOnly: boolean[] = []
   const tx = observed(second, async () => {
@@ -173,7 +173,7 @@ it.each(['PgBouncer', 'Pgpool-II'])('behind %s, transactions are fenced and can 
   onTestFinished(() => standby?.stop())
   const proxy = await (standby ? PgpoolII.start(primary, standby) : PgBouncer.start(primary))
   onTestFinished(() => proxy.stop())
-  const [key, pool] = [uniqueName(), pgPool(proxy.url, { max: 2 })]
+  const [key, pool] = [uniqueName(), createPgPool(proxy.url, { max: 2 })]
   onTestFinished(() => pool.end())
   const write = (token: number) => fence.transaction(pool, makeGrant(key, 'a', token), (tx) => tx.query('savepoint a'))
   for (const token of [1, 1, 2]) await write(token)
@@ -182,7 +182,7 @@ it.each(['PgBouncer', 'Pgpool-II'])('behind %s, transactions are fenced and can 
 })
 
 it('admit on a pool rejects, and leaves the token unchanged', async () => {
-  const [key, pool] = [uniqueName(), bench.pool()]
+  const [key, pool] = [uniqueName(), bench.createPool()]
   await expect(fence.admit(pool, makeGrant(key, 'b', 9))).rejects.toThrow(InvalidArgumentError)
   expect(await fence.transaction(pool, makeGrant(key, 'a', 6), () => 'admitted')).toBe('admitted')
 })
@@ -190,7 +190,7 @@ it('admit on a pool rejects, and leaves the token unchanged', async () => {
 describe('a token that the fence object has admitted before', () => {
   async function remembered(): Promise<Grant> {
     const grant = makeGrant(uniqueName(), 'a', 2 ** 50)
-    await concurrent.transaction(bench.pool(), grant)
+    await concurrent.transaction(bench.createPool(), grant)
     return grant
   }
   const nextOf = ({ key, token }: Grant): Grant => makeGrant(key, 'b', token + 1)
@@ -206,7 +206,7 @@ describe('a token that the fence object has admitted before', () => {
       locks = await advisoryLocks(tx)
       await between()
     })
-    const error = await errorOf(concurrent.admit(pausing, grant))
+    const error = await captureError(concurrent.admit(pausing, grant))
     await tx.query('commit')
     if (error !== undefined) expect(error).toBeInstanceOf(StaleTokenError)
     return { locks, isStale: error instanceof StaleTokenError }
@@ -236,7 +236,7 @@ describe('a token that the fence object has admitted before', () => {
   })
 
   it('a repeated token gets the idle limit of transaction, and advisory locks for only 64 resources', async () => {
-    const [pool, grants] = [bench.pool(), Array.from({ length: 66 }, () => makeGrant(uniqueName(), 'a'))]
+    const [pool, grants] = [bench.createPool(), Array.from({ length: 66 }, () => makeGrant(uniqueName(), 'a'))]
     await fence.transaction(pool, grants)
     expect(await fence.transaction(pool, grants, advisoryLocks)).toHaveLength(3 * 64)
     const show = (tx: pg.PoolClient) => tx.query('show idle_in_transaction_session_timeout')
@@ -245,7 +245,7 @@ describe('a token that the fence object has admitted before', () => {
 
   it('a repeated token is rejected outside a transaction, and sets no marks on an unguarded connection', async () => {
     const [grant, tx] = [await remembered(), await begin()]
-    await expect(concurrent.admit(await bench.session(), grant)).rejects.toThrow(InvalidArgumentError)
+    await expect(concurrent.admit(await bench.connect(), grant)).rejects.toThrow(InvalidArgumentError)
     const printed = captureWarnings()
     await tx.query("set local application_name = 'postgres.js'")
     // Only a wrapper, which hides its driver, is judged by that name.
@@ -256,7 +256,7 @@ describe('a token that the fence object has admitted before', () => {
 
   it('admit without concurrent locks exclusively after transaction has admitted the token', async () => {
     const [grant, tx] = [makeGrant(uniqueName(), 'a'), await begin()]
-    await fence.transaction(bench.pool(), grant)
+    await fence.transaction(bench.createPool(), grant)
     await fence.admit(tx, grant)
     expect(await advisoryLocks(tx)).toContainEqual(expect.objectContaining({ mode: 'ExclusiveLock' }))
   })
@@ -272,7 +272,7 @@ describe('a token that the fence object has admitted before', () => {
       const grant = await remembered()
       await bench.server.sql(`${change} where resource = $1`, [grant.key])
       expect(await admitAround(grant)).toEqual({ locks: [], isStale })
-      await expect(fence.transaction(bench.pool(), { ...grant, token: grant.token - 1 })).rejects.toThrow(
+      await expect(fence.transaction(bench.createPool(), { ...grant, token: grant.token - 1 })).rejects.toThrow(
         StaleTokenError,
       )
     },
@@ -292,9 +292,9 @@ describe('a token that the fence object has admitted before', () => {
     const [grant, tx, pausing] = [await remembered(), await begin(), await begin()]
     await pausing.query('select pg_advisory_xact_lock(1)')
     const pause = (text: string) => text.replace(' offset 0', ', pg_advisory_xact_lock(1) offset 0')
-    const admitting = errorOf(concurrent.admit({ query: (text, values) => tx.query(pause(text), values) }, grant))
+    const admitting = captureError(concurrent.admit({ query: (text, values) => tx.query(pause(text), values) }, grant))
     await untilWaiting(1)
-    await fence.transaction(bench.pool(), nextOf(grant))
+    await fence.transaction(bench.createPool(), nextOf(grant))
     await pausing.query('commit')
     expect(await admitting).toBeInstanceOf(StaleTokenError)
   })

@@ -4,10 +4,10 @@ import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import type { BeginRequest, Records } from '../../../../src/idempotency/contract.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresRecords } from '../../../../src/stores/postgres/index.js'
-import { sameAsProtocol } from '../../../idempotency/histories.js'
+import { expectSameAsProtocol } from '../../../idempotency/histories.js'
 import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { PostgresServer } from '../../../servers/postgres.js'
-import { clientKind, pgPool } from '../clients.js'
+import { createPgPool, getClientKind } from '../clients.js'
 
 const HOUR_MS = 3_600_000
 
@@ -16,7 +16,7 @@ let pool: pg.Pool
 
 beforeAll(async () => {
   server = await PostgresServer.start()
-  pool = pgPool(server.url, { max: 10 })
+  pool = createPgPool(server.url, { max: 10 })
 })
 afterAll(async () => {
   await pool?.end()
@@ -51,7 +51,7 @@ describe('batches of Postgres records', () => {
   it.each(['pg', 'postgres.js'] as const)(
     '50 claims, and their 50 results, share two commits with %s',
     async (kind) => {
-      const connected = clientKind(kind).open(server.url)
+      const connected = getClientKind(kind).open(server.url)
       const records = postgresRecords(connected.client, { table: kind })
       await records.install()
       const commits = async () => (await server.sql(`select distinct xmin::text from "${kind}"`)).length
@@ -81,7 +81,7 @@ describe('batches of Postgres records', () => {
       begin: (request) => second(records.begin(other), records.begin(request)),
       finish: (...values) => second(finish(records, other), records.finish(...values)),
     }
-    await sameAsProtocol(batched, passes, 30)
+    await expectSameAsProtocol(batched, passes, 30)
   })
 
   it('a key that an open transaction has claimed holds up no other claim of its batch', async () => {
@@ -132,7 +132,7 @@ describe('batches of Postgres records', () => {
   })
 
   it("a batch leaves the lock_timeout of the application's connection as it was", async () => {
-    const single = pgPool(server.url, { max: 1, options: '-c lock_timeout=7s' })
+    const single = createPgPool(server.url, { max: 1, options: '-c lock_timeout=7s' })
     const records = postgresRecords(single, { table: 'settings' })
     await Promise.all(requestsFor(5).map((one) => records.begin(one)))
     expect((await single.query('show lock_timeout')).rows).toEqual([{ lock_timeout: '7s' }])

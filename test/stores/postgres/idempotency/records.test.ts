@@ -4,14 +4,14 @@ import type pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresRecords, postgresRecordsSchema } from '../../../../src/stores/postgres/index.js'
-import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
-import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
-import { runRecordCases } from '../../../idempotency/run-cases.js'
-import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
+import { expectReadsGoldenRecords, goldenRecords } from '../../../idempotency/golden.js'
+import { expectSameAsProtocol } from '../../../idempotency/histories.js'
+import { beginOrThrow, makeBeginRequest } from '../../../idempotency/record-cases.js'
+import { defineRecordTests } from '../../../idempotency/run-cases.js'
+import { defineOnceInTransactionTests } from '../../../idempotency/transaction-cases.js'
 import { PgBouncer, PostgresServer, realSleep, waitUntil } from '../../../servers/postgres.js'
-import { lenientClock } from '../../shared/sql/timing.js'
-import { type Connected, clientKind, clientKinds, pgPool } from '../clients.js'
+import { createLenientClock } from '../../shared/sql/timing.js'
+import { type ConnectedClient, clientKinds, createPgPool, getClientKind } from '../clients.js'
 
 const PATIENT = { timeoutMs: 30_000 }
 
@@ -22,7 +22,7 @@ let pool: pg.Pool
 beforeAll(async () => {
   server = await PostgresServer.start()
   bouncer = await PgBouncer.start(server)
-  pool = pgPool(server.url, { max: 10 })
+  pool = createPgPool(server.url, { max: 10 })
 })
 afterAll(async () => {
   await pool?.end()
@@ -30,17 +30,17 @@ afterAll(async () => {
   await server?.stop()
 })
 
-function withCases(name: string, connect: () => Connected): void {
+function withCases(name: string, connect: () => ConnectedClient): void {
   describe(name, () => {
-    let connected: Connected
+    let connected: ConnectedClient
     let cases = 0
     beforeAll(() => {
       connected = connect()
     })
     afterAll(() => connected?.close())
-    runRecordCases(name, async () => {
+    defineRecordTests(name, async () => {
       const table = `${name} case ${cases++}`
-      const open = () => postgresRecords(connected.client, { table, clock: lenientClock() })
+      const open = () => postgresRecords(connected.client, { table, clock: createLenientClock() })
       await open().install()
       const passMs = async (ms: number) => {
         await pool.query(`update "${table}" set term_us = term_us - $1, keep_us = keep_us - $1`, [ms * 1_000])
@@ -50,11 +50,11 @@ function withCases(name: string, connect: () => Connected): void {
   })
 }
 
-withCases('pg', () => clientKind('pg').open(server.url))
-withCases('postgres.js', () => clientKind('postgres.js').open(server.url))
-if (process.env.HOLDFAST_SOAK === '1') withCases('pg behind PgBouncer', () => clientKind('pg').open(bouncer.url))
+withCases('pg', () => getClientKind('pg').open(server.url))
+withCases('postgres.js', () => getClientKind('postgres.js').open(server.url))
+if (process.env.HOLDFAST_SOAK === '1') withCases('pg behind PgBouncer', () => getClientKind('pg').open(bouncer.url))
 
-runTransactionCases('postgres', async () => {
+defineOnceInTransactionTests('postgres', async () => {
   const table = `account ${Math.random()}`
   await server.sql(`create table "${table}" (balance int)`)
   await server.sql(`insert into "${table}" values (1000)`)
@@ -74,11 +74,11 @@ runTransactionCases('postgres', async () => {
         tx.release()
       }
     },
-    effect: async (tx) => {
+    debit: async (tx) => {
       await (tx as pg.PoolClient).query(`update "${table}" set balance = balance - 100`)
     },
-    balance: async () => (await server.sql<{ balance: number }>(`select balance from "${table}"`))[0]?.balance ?? 0,
-    outside: pool,
+    readBalance: async () => (await server.sql<{ balance: number }>(`select balance from "${table}"`))[0]?.balance ?? 0,
+    nonTransaction: pool,
     close: async () => {},
   }
 })
@@ -91,11 +91,11 @@ describe('postgres records', () => {
       const age = 'update histories set term_us = term_us - $2, keep_us = keep_us - $2 where key = any($1)'
       await pool.query(age, [keys, ms * 1_000])
     }
-    await sameAsProtocol(records, passes, 100)
+    await expectSameAsProtocol(records, passes, 100)
   })
 
   it('behind PgBouncer, concurrent calls run each key once', async () => {
-    const through = pgPool(bouncer.url)
+    const through = createPgPool(bouncer.url)
     const records = postgresRecords(through, { table: 'bounced' })
     const work = vi.fn(({ key }: { key: string }) => key)
     const keys = Array.from({ length: 60 }, (_, i) => `key ${i % 20}`)
@@ -115,11 +115,11 @@ describe('postgres records', () => {
       const values = [key, state, fingerprint, claim, holder, token, attempt, afterUnknown, expiresUs, keepUs, text]
       await server.sql('insert into golden values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)', values)
     }
-    await readsGolden(postgresRecords(pool, { table: 'golden', migrate: false }))
+    await expectReadsGoldenRecords(postgresRecords(pool, { table: 'golden', migrate: false }))
   })
 
   it('concurrent first uses create the schema and the table once', async () => {
-    const pools = Array.from({ length: 20 }, () => pgPool(server.url, { max: 1 }))
+    const pools = Array.from({ length: 20 }, () => createPgPool(server.url, { max: 1 }))
     const all = pools.map((one) => postgresRecords(one, { schema: 'to be "made"', table: 'r' }))
     const answers = await Promise.all(all.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
     expect(answers.filter(({ is }) => is === 'run')).toHaveLength(1)
@@ -133,11 +133,11 @@ describe('postgres records', () => {
       message: expect.stringMatching(/postgresRecordsSchema/),
     })
     for (let i = 0; i < 2; i++) await server.sql(postgresRecordsSchema({ table: 'by hand' }))
-    await ran(records, makeBeginRequest())
+    await beginOrThrow(records, makeBeginRequest())
   })
 
   it.each(['repeatable read', 'serializable'])('hold when the default isolation is %s', async (isolation) => {
-    const strict = pgPool(server.url, {
+    const strict = createPgPool(server.url, {
       max: 20,
       options: `-c default_transaction_isolation=${isolation.replace(' ', '\\ ')}`,
     })
@@ -151,7 +151,7 @@ describe('postgres records', () => {
   })
 
   it('hold when sessions are read-only by default', async () => {
-    const readOnly = pgPool(server.url, { options: '-c default_transaction_read_only=on' })
+    const readOnly = createPgPool(server.url, { options: '-c default_transaction_read_only=on' })
     const records = postgresRecords(readOnly, { table: 'read only' })
     await server.sql(postgresRecordsSchema({ table: 'read only' }))
     expect(await once(records, { key: 'k', fingerprint: 'f' }, () => 1)).toBe(1)
@@ -159,10 +159,10 @@ describe('postgres records', () => {
   })
 
   it('are the same whatever the time zones of the sessions', async () => {
-    const seoul = pgPool(server.url, { options: '-c timezone=Asia/Seoul' })
-    const york = pgPool(server.url, { options: '-c timezone=America/New_York' })
+    const seoul = createPgPool(server.url, { options: '-c timezone=Asia/Seoul' })
+    const york = createPgPool(server.url, { options: '-c timezone=America/New_York' })
     const [one, two] = [seoul, york].map((zone) => postgresRecords(zone, { table: 'zones' }))
-    await ran(one as never, makeBeginRequest({ ttlMs: 60_000 }))
+    await beginOrThrow(one as never, makeBeginRequest({ ttlMs: 60_000 }))
     expect(await two?.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
     await server.sql('update zones set term_us = term_us - 60000000')
     expect(await two?.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
@@ -172,15 +172,15 @@ describe('postgres records', () => {
   it('a row that another transaction has locked delays its own run only, and a grant after the wait has its whole ttl', async () => {
     const records = postgresRecords(pool, { table: 'locked' })
     // The record expires only after the pruning pass of its first write, which would delete it.
-    const earlier = postgresRecords(pool, { table: 'locked', clock: lenientClock() })
-    await ran(earlier, makeBeginRequest({ key: 'a' }))
+    const earlier = postgresRecords(pool, { table: 'locked', clock: createLenientClock() })
+    await beginOrThrow(earlier, makeBeginRequest({ key: 'a' }))
     await earlier.close()
     await server.sql('update locked set term_us = 0, keep_us = 0')
     const locker = await pool.connect()
     await locker.query('begin')
     await locker.query(`select * from locked where key = 'a' for update`)
     const waiting = records.begin(makeBeginRequest({ key: 'a', ttlMs: 700 }), PATIENT)
-    await ran(records, makeBeginRequest({ key: 'b' }))
+    await beginOrThrow(records, makeBeginRequest({ key: 'b' }))
     await realSleep(800)
     const { rows } = await locker.query('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
     await locker.query('commit')
@@ -194,7 +194,7 @@ describe('postgres records', () => {
     const records = postgresRecords(pool, { table: 'pruned' })
     for (let i = 0; i < 20; i++) {
       const request = makeBeginRequest({ key: `old-${i}`, ttlMs: 1, retentionMs: 1 })
-      await ran(records, request)
+      await beginOrThrow(records, request)
       await records.finish(request, { is: 'returned', text: '1' }, 1)
     }
     await realSleep(20)

@@ -5,7 +5,7 @@ import { expect, it } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { deferred } from '../../../../src/core/deferred.js'
 import { postgresJournal } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { uniqueName } from '../harness.js'
 
@@ -35,7 +35,7 @@ async function savedBy(pool: pg.Pool, save: Save): Promise<number[]> {
 }
 
 /** `newPool` opens a pool of one connection. */
-export function borrowedClientCases(newPool: () => pg.Pool): void {
+export function defineBorrowedClientTests(newPool: () => pg.Pool): void {
   it.each([1, 2, 3])('a value is stored once if a branch of a failed save writes after %i reads', async (reads) => {
     async function branch(tx: pg.PoolClient, insert: string) {
       for (let i = 0; i < reads; i++) await tx.query('select 1')

@@ -5,8 +5,8 @@ import type { JournalBackend } from '../../../../src/cache/write/journal.js'
 import { postgresChanges, postgresJournal } from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
-import { pgPool } from '../clients.js'
-import { borrowedClientCases } from './borrowed-cases.js'
+import { createPgPool } from '../clients.js'
+import { defineBorrowedClientTests } from './borrowed-cases.js'
 
 const SCOPE = { namespace: 'n', prefix: '', meets: [] }
 const entry = (name: string, value: string) => ({ name, text: JSON.stringify([name, value]), needs: [] })
@@ -15,18 +15,18 @@ let primary: PostgresServer
 let standby: PostgresServer
 
 function poolAt(url: string) {
-  const pool = pgPool(url, { max: 1 })
+  const pool = createPgPool(url, { max: 1 })
   onTestFinished(() => pool.end())
   return pool
 }
 
-const journalOn = (pool: ReturnType<typeof pgPool>) =>
+const journalOn = (pool: ReturnType<typeof createPgPool>) =>
   postgresJournal(pool, { save: async () => {} }) as JournalBackend<string, string>
 
 beforeAll(async () => {
   primary = await PostgresServer.start()
   standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' } })
-  const pool = pgPool(primary.url)
+  const pool = createPgPool(primary.url)
   await pool.query('create table items (id int)')
   await (postgresChanges(pool) as ChangeSourceBackend).open(['items'])
   await journalOn(pool).append(SCOPE, [entry('k', 'old')])
@@ -96,10 +96,10 @@ it('behind Pgpool-II, each transaction of a saver sets its limits on the primary
   // The DELETE makes Pgpool-II send the query to the primary.
   const query = "with w as (delete from items where false) select current_setting('statement_timeout') as timeout"
   for (const _ of [1, 2]) {
-    await journal.take(request, async (tx: ReturnType<typeof pgPool>) => {
+    await journal.take(request, async (tx: ReturnType<typeof createPgPool>) => {
       expect((await tx.query(query)).rows).toEqual([{ timeout: '10s' }])
     })
   }
 })
 
-borrowedClientCases(() => poolAt(primary.url))
+defineBorrowedClientTests(() => poolAt(primary.url))

@@ -2,12 +2,12 @@
 
 import { PostgresServer } from '../../../servers/postgres.js'
 import { clientKinds } from '../clients.js'
-import { postgresConformance } from '../conformance.js'
+import { defineConformanceTests } from '../conformance.js'
 
 const servers = { start: () => PostgresServer.start(), stop: (server: PostgresServer) => server.stop() }
 
 const leftOut = process.env.HOLDFAST_SOAK === '1' ? ['pg'] : ['pg', 'postgres.js 4']
 
 for (const kind of clientKinds.filter(({ name }) => !leftOut.includes(name))) {
-  postgresConformance(`postgres, ${kind.name}`, servers, ({ url }) => kind.open(url))
+  defineConformanceTests(`postgres, ${kind.name}`, servers, ({ url }) => kind.open(url))
 }

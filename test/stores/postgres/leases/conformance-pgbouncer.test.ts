@@ -3,8 +3,8 @@
 
 import { describe } from 'vitest'
 import { PgBouncer, PostgresServer } from '../../../servers/postgres.js'
-import { clientKind, pgPool } from '../clients.js'
-import { postgresConformance } from '../conformance.js'
+import { createPgPool, getClientKind } from '../clients.js'
+import { defineConformanceTests } from '../conformance.js'
 
 interface Servers {
   readonly server: PostgresServer
@@ -23,8 +23,8 @@ const servers = {
 }
 
 const connect = ({ server, bouncer }: Servers) => {
-  const through = clientKind('pg').open(bouncer.url, 20)
-  const direct = pgPool(server.url, { max: 2 })
+  const through = getClientKind('pg').open(bouncer.url, 20)
+  const direct = createPgPool(server.url, { max: 2 })
   return {
     client: through.client,
     options: { listen: direct },
@@ -34,5 +34,5 @@ const connect = ({ server, bouncer }: Servers) => {
 
 // Outside the soak, topologies.test.ts tests leases behind PgBouncer.
 describe.runIf(process.env.HOLDFAST_SOAK === '1')('in the soak', () => {
-  postgresConformance('postgres behind PgBouncer', servers, connect)
+  defineConformanceTests('postgres behind PgBouncer', servers, connect)
 })

@@ -8,18 +8,18 @@ import { createLeases } from '../../../../src/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { realSleep, waitUntil } from '../../../servers/postgres.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
-import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
-import { clientKinds, pgPool } from '../clients.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { createLenientClock, readRenewedAfterMs } from '../../shared/sql/timing.js'
+import { clientKinds, createPgPool } from '../clients.js'
 import {
   acquireOrThrow,
-  errorOf,
+  captureError,
   HOUR_MS,
   makeAcquireRequest,
   makeGrant,
   PostgresFixture,
   uniqueName,
-  untilIdle,
+  waitForIdlePool,
 } from '../harness.js'
 
 /** Closes a client that may still hold leases. */
@@ -55,11 +55,11 @@ describe('a lost reply', () => {
   const bench = PostgresFixture.forSuite()
 
   it.concurrent.each(clientKinds)('$name: the repeated acquire, renewal or release succeeds', async (kind) => {
-    const proxy = await bench.proxy()
-    const connected = kind.open(bench.by(proxy), 1)
-    const clock = skippingClock()
+    const proxy = await bench.startProxy()
+    const connected = kind.open(bench.urlThrough(proxy), 1)
+    const clock = createSkippingClock()
     const near = postgresStore(connected.client, { listen: false, clock })
-    const far = bench.store()
+    const far = bench.createStore()
     const key = uniqueName()
     /** Runs each operation once on the connection, since postgres.js first asks for the types of a new statement. */
     const warmUp = async () => {
@@ -73,7 +73,7 @@ describe('a lost reply', () => {
     const call = { timeoutMs: HOUR_MS }
 
     proxy.swallowReplies()
-    const lost = errorOf(near.acquire(makeAcquireRequest(key, 'a'), call))
+    const lost = captureError(near.acquire(makeAcquireRequest(key, 'a'), call))
     const token = await waitUntil('the grant', async () => (await far.inspect(key))?.token)
     clock.skip(HOUR_MS)
     expect(await lost).toMatchObject({ outcome: 'unknown' })
@@ -83,7 +83,7 @@ describe('a lost reply', () => {
     expect(await acquireOrThrow(near, key, 'a')).toBe(token)
 
     proxy.swallowReplies()
-    const renewal = errorOf(near.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }], call))
+    const renewal = captureError(near.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }], call))
     await waitUntil('the renewal', async () => ((await far.inspect(key))?.remainingMs ?? 0) > 1.5 * HOUR_MS)
     clock.skip(HOUR_MS)
     expect(await renewal).toMatchObject({ outcome: 'unknown' })
@@ -93,7 +93,7 @@ describe('a lost reply', () => {
     expect(await near.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
 
     proxy.swallowReplies()
-    const release = errorOf(near.release(makeGrant(key, 'a'), call))
+    const release = captureError(near.release(makeGrant(key, 'a'), call))
     await waitUntil('the release', async () => (await far.inspect(key))?.state === 'free')
     clock.skip(HOUR_MS)
     expect(await release).toMatchObject({ outcome: 'unknown' })
@@ -106,16 +106,16 @@ describe('a lost reply', () => {
   })
 
   it.concurrent('negative control: a client that takes a timeout for "not acquired" leaves an orphaned lease', async () => {
-    const proxy = await bench.proxy()
-    const pool = bench.pool({}, bench.by(proxy))
-    const clock = skippingClock()
-    const near = bench.store({ listen: false, clock }, pool)
+    const proxy = await bench.startProxy()
+    const pool = bench.createPool({}, bench.urlThrough(proxy))
+    const clock = createSkippingClock()
+    const near = bench.createStore({ listen: false, clock }, pool)
     const key = uniqueName()
     await acquireOrThrow(near, uniqueName(), 'warm')
-    await untilIdle(pool)
+    await waitForIdlePool(pool)
     proxy.swallowReplies()
     const naive = near.acquire(makeAcquireRequest(key, 'a'), { timeoutMs: HOUR_MS }).catch(() => ({ is: 'held' }))
-    const far = bench.store()
+    const far = bench.createStore()
     await waitUntil('the grant', () => far.inspect(key))
     clock.skip(HOUR_MS)
     expect((await naive).is).toBe('held')
@@ -124,13 +124,13 @@ describe('a lost reply', () => {
   })
 
   it.concurrent('a connection that hangs is replaced, and the pool can be used again', async () => {
-    const proxy = await bench.proxy()
-    const pool = bench.pool({ max: 2 }, bench.by(proxy))
-    const store = bench.store({ listen: false }, pool)
+    const proxy = await bench.startProxy()
+    const pool = bench.createPool({ max: 2 }, bench.urlThrough(proxy))
+    const store = bench.createStore({ listen: false }, pool)
     await Promise.all([acquireOrThrow(store, uniqueName(), 'a'), pool.query('select pg_sleep(0.05)')])
     proxy.hang()
     const errors = await Promise.all(
-      [1, 2, 3].map(() => errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'a'), { timeoutMs: 300 }))),
+      [1, 2, 3].map(() => captureError(store.acquire(makeAcquireRequest(uniqueName(), 'a'), { timeoutMs: 300 }))),
     )
     for (const error of errors) expect(error).toBeInstanceOf(StoreError)
     proxy.cut()
@@ -140,9 +140,13 @@ describe('a lost reply', () => {
   })
 
   it.concurrent('when the server hangs, the lease signal aborts before the ttl is over (G5)', async () => {
-    const proxy = await bench.proxy()
-    const clock = skippingClock()
-    const client = createLeases({ store: bench.store({}, bench.pool({}, bench.by(proxy))), closeStore: false, clock })
+    const proxy = await bench.startProxy()
+    const clock = createSkippingClock()
+    const client = createLeases({
+      store: bench.createStore({}, bench.createPool({}, bench.urlThrough(proxy))),
+      closeStore: false,
+      clock,
+    })
     const lease = await client.acquire(uniqueName(), { ttlMs: HOUR_MS, marginMs: 300_000, waitMs: 30_000 })
     proxy.hang()
     clock.skip(HOUR_MS - 300_000)
@@ -158,7 +162,7 @@ describe('commits to disk', () => {
   const bench = PostgresFixture.forSuite({ settings: ['fsync = on', 'wal_writer_delay = 10s'] })
 
   it('a grant and a renewal wait for the disk, a release does not, and the next grant makes the release durable', async () => {
-    const pool = pgPool(bench.server.url)
+    const pool = createPgPool(bench.server.url)
     const store = postgresStore(pool, { listen: false })
     const logAt = async (): Promise<string> => (await pool.query('select pg_current_wal_insert_lsn() as at')).rows[0].at
     const isOnDisk = async (at: string): Promise<boolean> =>
@@ -196,7 +200,7 @@ describe('a server that crashes', () => {
   const bench = PostgresFixture.forSuite({ settings: ['fsync = on'] })
 
   it('settles every call; grants that were answered survive, and tokens go on rising', async () => {
-    const pool = pgPool(bench.server.url, { max: 4 })
+    const pool = createPgPool(bench.server.url, { max: 4 })
     const store = postgresStore(pool, { listen: false })
     // The last answered grant of each key.
     const grants = Array.from({ length: 40 }, () => makeGrant(uniqueName(), 'none', 0))
@@ -228,9 +232,9 @@ describe('a server that crashes', () => {
       killing = true
       await Promise.all(work)
       await waitUntil('the pool has noticed', () => pool.totalCount === 0)
-      expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'x'), { timeoutMs: 500 }))).toMatchObject({
-        outcome: 'none',
-      })
+      expect(
+        await captureError(store.acquire(makeAcquireRequest(uniqueName(), 'x'), { timeoutMs: 500 })),
+      ).toMatchObject({ outcome: 'none' })
       await bench.server.start()
       await waitUntil('a connection', async () =>
         store.inspect('none').then(
@@ -252,15 +256,15 @@ describe('a server that crashes', () => {
   })
 
   it('a held lease survives: its holder goes on renewing, and no other client is granted the key', async () => {
-    const pool = pgPool(bench.server.url)
+    const pool = createPgPool(bench.server.url)
     const client = createLeases({ store: postgresStore(pool) })
     const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 120_000, renewEveryMs: 300 })
     await bench.server.kill()
     await bench.server.start()
-    await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
+    await waitUntil('a renewal', async () => (await captureError(lease.renew())) === undefined)
     expect(lease.held).toBe(true)
-    const other = bench.store()
+    const other = bench.createStore()
     expect(await other.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held', token: lease.token })
     await lease.release()
     await shut(client)
@@ -276,20 +280,20 @@ describe('terminated sessions', () => {
     )
 
   it('a lease survives when all sessions are terminated', async () => {
-    const client = createLeases({ store: bench.store(), closeStore: false })
+    const client = createLeases({ store: bench.createStore(), closeStore: false })
     const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: HOUR_MS })
     for (let i = 0; i < 3; i++) {
       await endAll()
-      await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
-      expect(await bench.store().acquire(makeAcquireRequest(key, `other ${i}`))).toMatchObject({ is: 'held' })
+      await waitUntil('a renewal', async () => (await captureError(lease.renew())) === undefined)
+      expect(await bench.createStore().acquire(makeAcquireRequest(key, `other ${i}`))).toMatchObject({ is: 'held' })
     }
     expect(lease.held).toBe(true)
     await shut(client)
   })
 
   it('negative control: an advisory lock ends with its session, and its holder does not notice', async () => {
-    const [naive, other] = [bench.pool({ max: 1, application_name: 'naive' }), bench.pool({ max: 1 })]
+    const [naive, other] = [bench.createPool({ max: 1, application_name: 'naive' }), bench.createPool({ max: 1 })]
     const session = await naive.connect()
     session.on('error', () => {})
     await session.query('select pg_advisory_lock(42)')
@@ -303,13 +307,13 @@ describe('terminated sessions', () => {
   })
 
   it('during a statement: the call rejects with outcome unknown, and the process goes on', async () => {
-    const store = bench.store({ table: 'slow' })
+    const store = bench.createStore({ table: 'slow' })
     await store.install()
     // A wait for a lock would be too short: the store ends it after 250 ms.
     await bench.server.sql(`create function sleeps() returns trigger language plpgsql as
       'begin perform pg_sleep(60); return null; end';
       create trigger sleeps before insert on slow execute function sleeps()`)
-    const asked = errorOf(store.acquire(makeAcquireRequest('k', 'a'), { timeoutMs: HOUR_MS }))
+    const asked = captureError(store.acquire(makeAcquireRequest('k', 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the statement', async () => (await endAll("wait_event = 'PgSleep'")).length > 0)
     expect(await asked).toMatchObject({ outcome: 'unknown' })
     await bench.server.sql('drop trigger sleeps on slow')
@@ -319,12 +323,12 @@ describe('terminated sessions', () => {
   it('by idle_session_timeout: the lease is renewed all the same', async ({ skip }) => {
     const known = await bench.server.sql("select from pg_settings where name = 'idle_session_timeout'")
     skip(known.length === 0, 'new in Postgres 14')
-    const pool = bench.pool({ options: '-c idle_session_timeout=300', idleTimeoutMillis: 0 })
-    const client = createLeases({ store: bench.store({}, pool), closeStore: false })
+    const pool = bench.createPool({ options: '-c idle_session_timeout=300', idleTimeoutMillis: 0 })
+    const client = createLeases({ store: bench.createStore({}, pool), closeStore: false })
     const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 60_000, renewEveryMs: 1_000, waitMs: 30_000 })
-    const store = bench.store()
-    await waitUntil('two renewals', async () => (await renewedAfterMs(store, key)) > 1_500)
+    const store = bench.createStore()
+    await waitUntil('two renewals', async () => (await readRenewedAfterMs(store, key)) > 1_500)
     expect(lease.held).toBe(true)
     expect((await store.inspect(key))?.state).toBe('held')
     await shut(client)
@@ -334,19 +338,19 @@ describe('terminated sessions', () => {
 describe('rows that another transaction has locked', () => {
   const bench = PostgresFixture.forSuite()
   // A store that loses the race to install pauses for a second, which the lenient clock would stretch to eleven.
-  beforeAll(() => bench.store().install())
+  beforeAll(() => bench.createStore().install())
 
   /** Opens a transaction that keeps the row of a key locked. */
   async function lockRow(key: string, text = 'select from holdfast_lease where key = $1 for update') {
-    const pool = bench.pool({ max: 1 })
+    const pool = bench.createPool({ max: 1 })
     await pool.query('begin')
     await pool.query(text, [key])
     return { end: (how = 'rollback') => pool.query(how) }
   }
 
   it.concurrent('a long transaction on one row costs a process no other lease', async () => {
-    const clock = skippingClock()
-    const client = createLeases({ store: bench.store(), closeStore: false, clock })
+    const clock = createSkippingClock()
+    const client = createLeases({ store: bench.createStore(), closeStore: false, clock })
     const keys = Array.from({ length: 50 }, () => uniqueName())
     const times = { ttlMs: 600_000, renewEveryMs: 100_000, waitMs: 30_000 }
     const leases = await Promise.all(keys.map((key) => client.acquire(key, times)))
@@ -370,7 +374,7 @@ describe('rows that another transaction has locked', () => {
   ])(
     'a transaction that %s a row: the acquire of that key rejects, and others in its batch are granted',
     async (what, text) => {
-      const store = bench.store({ clock: lenientClock() })
+      const store = bench.createStore({ clock: createLenientClock() })
       const [key, ...others] = Array.from({ length: 8 }, () => uniqueName()) as [string, ...string[]]
       if (what !== 'inserts') await acquireOrThrow(store, key, 'a', { ttlMs: 1 })
       await Promise.all(others.slice(0, 3).map((other) => acquireOrThrow(store, other, 'a', { ttlMs: 1 })))
@@ -379,7 +383,7 @@ describe('rows that another transaction has locked', () => {
       const lock = await lockRow(key, text)
       const call = { timeoutMs: 3_000 }
       const alone = store.acquire(makeAcquireRequest(key, 'b'), call)
-      expect(await errorOf(alone)).toMatchObject({ outcome: 'none', message: expect.stringMatching(/pg_locks/) })
+      expect(await captureError(alone)).toMatchObject({ outcome: 'none', message: expect.stringMatching(/pg_locks/) })
       const [refused, ...answers] = await Promise.allSettled(
         [key, ...others].map((one) => store.acquire(makeAcquireRequest(one, 'c'), call)),
       )
@@ -391,8 +395,8 @@ describe('rows that another transaction has locked', () => {
         const [locked, other] = [key, uniqueName()].map((one) =>
           store.acquire(makeAcquireRequest(one, 'd'), { timeoutMs: 300 }),
         )
-        const refusal = errorOf(locked as Promise<unknown>)
-        const failure = await errorOf(other as Promise<unknown>)
+        const refusal = captureError(locked as Promise<unknown>)
+        const failure = await captureError(other as Promise<unknown>)
         const tookMs = performance.now() - askedMs
         return (await refusal) !== undefined && failure === undefined && tookMs < 50
       }
@@ -403,7 +407,7 @@ describe('rows that another transaction has locked', () => {
   )
 
   it.concurrent('a release does not wait for another one in its batch whose row is locked', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const [locked, other] = [uniqueName(), uniqueName()]
     await acquireOrThrow(store, locked, 'a')
     const lock = await lockRow(locked)
@@ -411,7 +415,7 @@ describe('rows that another transaction has locked', () => {
       const claim = uniqueName('claim')
       await acquireOrThrow(store, other, claim)
       const askedMs = performance.now()
-      const inVain = errorOf(store.release(makeGrant(locked, 'a'), { timeoutMs: 300 }))
+      const inVain = captureError(store.release(makeGrant(locked, 'a'), { timeoutMs: 300 }))
       await store.release(makeGrant(other, claim))
       const tookMs = performance.now() - askedMs
       return (await inVain) !== undefined && tookMs < 50 // the server's wait for the lock of a single key
@@ -423,7 +427,7 @@ describe('rows that another transaction has locked', () => {
   it.concurrent.each([1, 3])(
     'a release in a batch of %i reserves the key for a waiter that joins the queue at the same time',
     async (n) => {
-      const store = bench.store()
+      const store = bench.createStore()
       const keys = Array.from({ length: n }, () => uniqueName())
       const key = keys[0] ?? ''
       for (const one of keys) await acquireOrThrow(store, one, 'a')
@@ -433,17 +437,17 @@ describe('rows that another transaction has locked', () => {
       await joining.end('commit')
       expect(await released).toEqual(keys.map(() => ({ is: 'released' })))
       const reserved = 'select reserved_us > 0 as reserved from holdfast_lease where key = $1'
-      expect((await bench.pool().query(reserved, [key])).rows).toEqual([{ reserved: true }])
+      expect((await bench.createPool().query(reserved, [key])).rows).toEqual([{ reserved: true }])
     },
   )
 
   it.concurrent('negative control: an UPDATE of all rows that waits for locks renews none of them', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const keys = Array.from({ length: 5 }, () => uniqueName())
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const lock = await lockRow(keys[2] ?? '')
-    const naive = bench.pool({ options: '-c lock_timeout=300' })
-    const error = await errorOf(
+    const naive = bench.createPool({ options: '-c lock_timeout=300' })
+    const error = await captureError(
       naive.query('update holdfast_lease set expires_us = expires_us + 1 where key = any($1)', [keys]),
     )
     expect(error).toMatchObject({ code: '55P03' })
@@ -451,7 +455,7 @@ describe('rows that another transaction has locked', () => {
   })
 
   it.concurrent('with one connection, other keys are acquired, renewed and released while a row is locked', async () => {
-    const store = bench.store({}, bench.pool({ max: 1 }))
+    const store = bench.createStore({}, bench.createPool({ max: 1 }))
     const [locked, ...others] = Array.from({ length: 6 }, () => uniqueName()) as [string, ...string[]]
     await acquireOrThrow(store, locked, 'a', { ttlMs: 1 })
     const lock = await lockRow(locked)
@@ -466,7 +470,7 @@ describe('rows that another transaction has locked', () => {
   })
 
   it.concurrent('a lease granted after a wait for the lock has its whole ttl; one that expired during the wait is not renewed', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const [key, dying] = [uniqueName(), uniqueName()]
     await acquireOrThrow(store, key, 'a', { ttlMs: 1 })
     await acquireOrThrow(store, dying, 'a', { ttlMs: 1_000 })
@@ -483,10 +487,10 @@ describe('rows that another transaction has locked', () => {
   })
 
   it.concurrent('negative control: now() is the time before the wait, so a lock that uses it is granted expired', async () => {
-    const pool = bench.pool({ max: 2 })
+    const pool = bench.createPool({ max: 2 })
     await pool.query('create table naive_wait (key text primary key, expires timestamptz)')
     await pool.query("insert into naive_wait values ('k', now())")
-    const lock = bench.pool({ max: 1 })
+    const lock = bench.createPool({ max: 1 })
     await lock.query('begin')
     await lock.query('select from naive_wait for update')
     const naive = pool.query("update naive_wait set expires = now() + interval '1 s' returning expires")
@@ -501,14 +505,14 @@ describe('rows that another transaction has locked', () => {
   })
 
   it.concurrent('the timeout of a call counts from its start, not from when the row was found locked', async () => {
-    const pool = bench.pool({ max: 1 })
-    const clock = lenientClock()
-    const store = bench.store({ listen: false, clock }, pool)
+    const pool = bench.createPool({ max: 1 })
+    const clock = createLenientClock()
+    const store = bench.createStore({ listen: false, clock }, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     const lock = await lockRow(key)
     const busy = await pool.connect()
-    const refused = errorOf(store.release(makeGrant(key, 'a'), { timeoutMs: HOUR_MS }))
+    const refused = captureError(store.release(makeGrant(key, 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the wait for a connection', () => pool.waitingCount > 0)
     clock.skip(HOUR_MS - 500)
     busy.release()
@@ -518,7 +522,7 @@ describe('rows that another transaction has locked', () => {
   })
 
   it.concurrent('every operation rejects in time with outcome none, and the error names pg_locks', async () => {
-    const store = bench.store({ clock: lenientClock() })
+    const store = bench.createStore({ clock: createLenientClock() })
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     const lock = await lockRow(key)
@@ -530,7 +534,7 @@ describe('rows that another transaction has locked', () => {
         store.withdraw(key, 'b', call),
         store.renew([{ key, claim: 'a', ttlMs: 1 }], call),
         store.revoke(key, {}, call),
-      ].map(errorOf),
+      ].map(captureError),
     )
     for (const error of errors)
       expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/pg_locks/) })
@@ -543,11 +547,11 @@ describe('pools', () => {
   const bench = PostgresFixture.forSuite()
 
   it.concurrent('without a free connection a call rejects in time with outcome none and names the pool; later calls work', async () => {
-    const pool = bench.pool({ max: 2 })
-    const store = bench.store({}, pool)
+    const pool = bench.createPool({ max: 2 })
+    const store = bench.createStore({}, pool)
     await acquireOrThrow(store, uniqueName(), 'a')
     const taken = await Promise.all([pool.connect(), pool.connect()])
-    expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'a'), { timeoutMs: 200 }))).toMatchObject({
+    expect(await captureError(store.acquire(makeAcquireRequest(uniqueName(), 'a'), { timeoutMs: 200 }))).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/pool/),
     })
@@ -557,7 +561,7 @@ describe('pools', () => {
   })
 
   it.concurrent('with one connection a waiting client leaves it to others', async () => {
-    const [near, far] = [bench.store({}, bench.pool({ max: 1 })), bench.store()]
+    const [near, far] = [bench.createStore({}, bench.createPool({ max: 1 })), bench.createStore()]
     const client = createLeases({ store: near, closeStore: false })
     const key = uniqueName()
     await acquireOrThrow(far, key, 'a')
@@ -570,16 +574,16 @@ describe('pools', () => {
   })
 
   it.concurrent('with one connection, in use by a long transaction, a renewal fails and the lease survives', async () => {
-    const pool = bench.pool({ max: 1 })
-    const client = createLeases({ store: bench.store({}, pool), closeStore: false })
+    const pool = bench.createPool({ max: 1 })
+    const client = createLeases({ store: bench.createStore({}, pool), closeStore: false })
     const lease = await client.acquire(uniqueName(), { ttlMs: 60_000, callTimeoutMs: 300, waitMs: 30_000 })
     const tx = await pool.connect()
     await tx.query('begin')
-    expect(await errorOf(lease.renew())).toBeDefined()
+    expect(await captureError(lease.renew())).toBeDefined()
     expect(lease.held).toBe(true)
     await tx.query('rollback')
     tx.release()
-    await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
+    await waitUntil('a renewal', async () => (await captureError(lease.renew())) === undefined)
     await shut(client)
   })
 
@@ -588,7 +592,7 @@ describe('pools', () => {
     const pool = new pg.Pool({ connectionString: bench.server.url, application_name: 'idle' })
     const store = postgresStore(pool)
     await acquireOrThrow(store, uniqueName(), 'a')
-    await untilIdle(pool)
+    await waitForIdlePool(pool)
     await bench.server.sql("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'idle'")
     await waitUntil('its end', () => pool.totalCount === 0)
     await acquireOrThrow(store, uniqueName(), 'b')
@@ -597,10 +601,12 @@ describe('pools', () => {
   })
 
   it.concurrent('an error that arrives right behind the greeting does not end the process', async () => {
-    const dying = bench.closing(await dyingServer(bench.server.port))
-    const store = bench.store({ migrate: false }, bench.pool({}, bench.by(dying)))
+    const dying = bench.closeAfterSuite(await dyingServer(bench.server.port))
+    const store = bench.createStore({ migrate: false }, bench.createPool({}, bench.urlThrough(dying)))
     for (let i = 0; i < 3; i++)
-      expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'a')))).toMatchObject({ code: 'STORE_ERROR' })
+      expect(await captureError(store.acquire(makeAcquireRequest(uniqueName(), 'a')))).toMatchObject({
+        code: 'STORE_ERROR',
+      })
     expect(dying.greeted()).toBeGreaterThan(2)
   })
 })

@@ -5,18 +5,19 @@ import { acquireOrThrow, makeGrant, PostgresFixture, uniqueName } from '../harne
 const bench = PostgresFixture.forSuite()
 
 it('a listing transfers no free keys', async () => {
-  const [store, proxy] = [bench.store(), await bench.proxy()]
+  const [store, proxy] = [bench.createStore(), await bench.startProxy()]
   const free = Array.from({ length: 300 }, (_, i) => `order ${i}`)
   await Promise.all(['held', ...free].map((key) => acquireOrThrow(store, key, 'a')))
   await Promise.all(free.map((key) => store.release(makeGrant(key, 'a'))))
   const keys: string[] = []
-  for await (const { key } of bench.store({}, bench.pool({}, bench.by(proxy))).list()) keys.push(key)
+  for await (const { key } of bench.createStore({}, bench.createPool({}, bench.urlThrough(proxy))).list())
+    keys.push(key)
   expect(keys).toEqual(['held'])
   expect(proxy.counts.bytesToClient).toBeLessThan(3_000)
 })
 
 it('a listing omits a free key that only remembers a withdrawn claim', async () => {
-  const store = bench.store({ table: uniqueName('listed') })
+  const store = bench.createStore({ table: uniqueName('listed') })
   await store.install()
   for (const key of ['held', 'withdrawn']) await acquireOrThrow(store, key, 'a')
   await store.withdraw('withdrawn', 'a')
@@ -31,8 +32,8 @@ const cases = ['job/', 'j%_\\', 'jöb😀'].flatMap((prefix) => [
 ])
 
 it.each(cases)('a listing reads only the keys with its prefix: %j', async ({ prefix, hasRowSecurity }) => {
-  const [table, pool] = [uniqueName('listed'), bench.pool({ max: 1 })]
-  await bench.store({ table }).install()
+  const [table, pool] = [uniqueName('listed'), bench.createPool({ max: 1 })]
+  await bench.createStore({ table }).install()
   await pool.query(
     `insert into ${table} (key, token) select start || n, n from unnest('{a,jz,z}'::text[]) start, generate_series(1, 2000) n`,
   )
@@ -48,7 +49,7 @@ it.each(cases)('a listing reads only the keys with its prefix: %j', async ({ pre
       set local role ${table}`)
   }
   const keys: string[] = []
-  for await (const { key } of bench.store({ table }, pool).list({ prefix })) keys.push(key)
+  for await (const { key } of bench.createStore({ table }, pool).list({ prefix })) keys.push(key)
   const { rows } = await pool.query(
     `select (seq_tup_read + idx_tup_fetch)::int as read from pg_stat_xact_user_tables where relname = '${table}'`,
   )
@@ -60,7 +61,7 @@ it.each(cases)('a listing reads only the keys with its prefix: %j', async ({ pre
 it('a prefix may end with the last character of a database encoding other than UTF8', async () => {
   const name = uniqueName('latin')
   await bench.server.sql(`create database ${name} encoding 'LATIN1' template template0 lc_collate 'C' lc_ctype 'C'`)
-  const store = bench.store({}, bench.pool({}, bench.server.url.replace(/postgres$/, name)))
+  const store = bench.createStore({}, bench.createPool({}, bench.server.url.replace(/postgres$/, name)))
   for (const prefix of ['ÿ', '~ÿ']) {
     await acquireOrThrow(store, `${prefix}ÿ`, 'a')
     const keys: string[] = []

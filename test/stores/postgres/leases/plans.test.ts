@@ -11,7 +11,7 @@ import {
   makeGrant,
   PostgresFixture,
   uniqueName,
-  untilIdle,
+  waitForIdlePool,
 } from '../harness.js'
 
 const bench = PostgresFixture.forSuite({ settings: ['autovacuum=off'] })
@@ -48,12 +48,12 @@ it('no operation scans a table that was analyzed while it was small and has grow
   // Pruning reads the rows of other keys on purpose.
   const pruning = vi.spyOn(Pruner.prototype, 'countWrite').mockReturnValue()
   onTestFinished(() => pruning.mockRestore())
-  const pool = bench.pool({ max: 1, idleTimeoutMillis: 0 })
-  const store = bench.store({}, pool)
+  const pool = bench.createPool({ max: 1, idleTimeoutMillis: 0 })
+  const store = bench.createStore({}, pool)
   const useKeys = async () => {
     for (const limit of [1, 2]) await useKey(store, pool, limit)
     await Promise.all([1, 1, 1, 2].map((limit) => useKey(store, pool, limit)))
-    await untilIdle(pool)
+    await waitForIdlePool(pool)
   }
   await useKeys()
   await pool.query('analyze')
@@ -71,7 +71,7 @@ it('no operation scans a table that was analyzed while it was small and has grow
 })
 
 it('a function that discourages scans turns off JIT, which would compile each unavoidable scan', async () => {
-  await bench.store().install()
+  await bench.createStore().install()
   const found = await bench.server.sql(
     `select distinct 'jit=off' = any(proconfig) as is_off from pg_proc where 'enable_seqscan=off' = any(proconfig)`,
   )
@@ -79,7 +79,7 @@ it('a function that discourages scans turns off JIT, which would compile each un
 })
 
 it('the planner settings end with the function, but a release still commits without waiting for the disk', async () => {
-  await bench.store().install()
+  await bench.createStore().install()
   const [settings] = await bench.server.sql(`
     select current_setting('enable_seqscan') as scans, current_setting('synchronous_commit') as waits
     from holdfast_lease_v2_release('{"k":["report"],"c":["first"]}', '1000')`)

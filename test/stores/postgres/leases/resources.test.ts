@@ -16,16 +16,16 @@ async function rowsInIdleSessions(pools: readonly pg.Pool[], view: string): Prom
 }
 
 it('after many keys and waits, Postgres holds few connections, locks, cursors and prepared statements', async () => {
-  const admin = await bench.session()
+  const admin = await bench.connect()
   const pools: pg.Pool[] = []
   await expectBoundedResources({
-    open() {
+    createStore() {
       // An idle connection stays open, because closing it would hide a leak.
-      const pool = bench.pool({ max: 3, idleTimeoutMillis: 0 })
+      const pool = bench.createPool({ max: 3, idleTimeoutMillis: 0 })
       pools.push(pool)
-      return bench.store({}, pool)
+      return bench.createStore({}, pool)
     },
-    count: async () => ({
+    countResources: async () => ({
       connections: await rowsIn(admin, "pg_stat_activity where backend_type = 'client backend'"),
       locks: await rowsIn(admin, 'pg_locks'),
       cursors: await rowsInIdleSessions(pools, 'pg_cursors'),

@@ -9,10 +9,10 @@ import { createLeases } from '../../../../src/index.js'
 import { postgresFence, postgresSchema, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { PgBouncer, PostgresServer, realSleep, waitUntil } from '../../../servers/postgres.js'
 import { programPath } from '../../../servers/programs.js'
-import { clientKinds, pgPool } from '../clients.js'
+import { clientKinds, createPgPool } from '../clients.js'
 import {
   acquireOrThrow,
-  errorOf,
+  captureError,
   HOUR_MS,
   makeAcquireRequest,
   makeGrant,
@@ -46,7 +46,7 @@ describe('a standby', () => {
 
   it('asynchronous: a lease that was not replicated is granted again with a bigger token, and the fence refuses the old holder', async () => {
     const { primary, standby, caughtUp } = await pair('async', true)
-    const before = pgPool(primary.url)
+    const before = createPgPool(primary.url)
     const old = postgresStore(before, { listen: false })
     const [kept, ended, lost] = ['kept', 'ended', 'lost']
     const keptToken = await acquireOrThrow(old, kept, 'a')
@@ -54,7 +54,9 @@ describe('a standby', () => {
     await old.release(makeGrant(ended, 'a'))
     await acquireOrThrow(old, 'more', 'a') // a release does not wait for the disk, this grant does for both
     await caughtUp()
-    expect(await errorOf(postgresStore(pgPool(standby.url)).acquire(makeAcquireRequest('x', 'a')))).toMatchObject({
+    expect(
+      await captureError(postgresStore(createPgPool(standby.url)).acquire(makeAcquireRequest('x', 'a'))),
+    ).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/standby/),
     })
@@ -65,7 +67,7 @@ describe('a standby', () => {
     await primary.kill()
     await standby.promote()
 
-    const after = pgPool(standby.url)
+    const after = createPgPool(standby.url)
     const store = postgresStore(after, { listen: false })
     expect(await store.acquire(makeAcquireRequest(kept, 'b'))).toMatchObject({ is: 'held', token: keptToken })
     const again = await acquireOrThrow(store, lost, 'b') // the grant of "a" was not replicated: two clients hold the lease
@@ -83,7 +85,7 @@ describe('a standby', () => {
       }
     }
     await write('b', again)
-    expect(await errorOf(write('a', lostToken))).toMatchObject({ code: 'STALE_TOKEN', admitted: again })
+    expect(await captureError(write('a', lostToken))).toMatchObject({ code: 'STALE_TOKEN', admitted: again })
 
     // The limit: if the new primary's clock is an hour behind, tokens of keys that it does not know are smaller.
     standby.setClock(-3_600)
@@ -120,13 +122,13 @@ describe('a standby', () => {
 
   it('synchronous: all leases that were granted survive the promotion', async () => {
     const { primary, standby } = await pair('sync')
-    const before = pgPool(primary.url)
+    const before = createPgPool(primary.url)
     const old = postgresStore(before, { listen: false })
     const keys = Array.from({ length: 50 }, () => uniqueName())
     const tokens = await Promise.all(keys.map((key) => acquireOrThrow(old, key, 'a')))
     await primary.kill()
     await standby.promote()
-    const after = pgPool(standby.url)
+    const after = createPgPool(standby.url)
     const store = postgresStore(after, { listen: false })
     // The promoted server has no synchronous standby that it would wait for.
     const answers = await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'b'))))
@@ -149,7 +151,10 @@ describe('PgBouncer in transaction mode', () => {
 
   it('eight clients hold one lease in turn, never two at once', async () => {
     const clients = Array.from({ length: 8 }, () =>
-      createLeases({ store: bench.store({ listen: false }, bench.pool({ max: 3 }, bouncer.url)), closeStore: false }),
+      createLeases({
+        store: bench.createStore({ listen: false }, bench.createPool({ max: 3 }, bouncer.url)),
+        closeStore: false,
+      }),
     )
     let inside = 0
     let most = 0
@@ -171,7 +176,7 @@ describe('PgBouncer in transaction mode', () => {
   })
 
   it('negative control: an advisory lock is taken on one connection, and its unlock sent on another', async () => {
-    const [a, b] = [bench.pool({ max: 1 }, bouncer.url), bench.pool({ max: 1 }, bouncer.url)]
+    const [a, b] = [bench.createPool({ max: 1 }, bouncer.url), bench.createPool({ max: 1 }, bouncer.url)]
     await a.query('select pg_advisory_lock(7)')
     const busy = await b.connect()
     await busy.query('begin') // occupies the connection that has the lock
@@ -185,14 +190,14 @@ describe('PgBouncer in transaction mode', () => {
 
   it('a store without listen: false reports that wake-ups do not arrive, and its waiters poll', async () => {
     const heard: unknown[] = []
-    const store = bench.store({}, bench.pool({}, bouncer.url))
+    const store = bench.createStore({}, bench.createPool({}, bouncer.url))
     const client = createLeases({
       store,
       closeStore: false,
       onEvent: (event) => event.type === 'watch-failed' && heard.push(event.cause),
     })
     const key = uniqueName()
-    const other = bench.store({ listen: false })
+    const other = bench.createStore({ listen: false })
     await acquireOrThrow(other, key, 'a')
     const lease = client.acquire(key, { waitMs: 60_000 })
     await waitUntil('the event', () => heard.length > 0)
@@ -207,20 +212,20 @@ describe('a server whose clock is changed', () => {
   const bench = PostgresFixture.forSuite({ clock: true })
 
   it('forward by an hour: leases expire, the next renewal reports the loss, and tokens rise', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const client = createLeases({ store, closeStore: false })
     const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 600_000 })
     bench.server.setClock(3_600)
     const next = await acquireOrThrow(store, key, 'b')
     expect(next).toBeGreaterThan(lease.token)
-    expect(await errorOf(lease.renew())).toMatchObject({ reason: 'taken' })
+    expect(await captureError(lease.renew())).toMatchObject({ reason: 'taken' })
     expect(lease.signal.aborted).toBe(true)
     await client.close()
   })
 
   it('back by two hours: leases stay held, and the tokens of all keys go on rising', async () => {
-    const store = bench.store()
+    const store = bench.createStore()
     const [held, free] = [uniqueName(), uniqueName()]
     const many = [uniqueName(), uniqueName(), uniqueName()] // which share a batch
     await acquireOrThrow(store, held, 'a', { ttlMs: 60_000 })
@@ -228,7 +233,7 @@ describe('a server whose clock is changed', () => {
     await store.release(makeGrant(free, 'a'))
     const manyBefore = await Promise.all(many.map((key) => acquireOrThrow(store, key, 'a')))
     await Promise.all(many.map((key) => store.release(makeGrant(key, 'a'))))
-    const pruning = bench.store({ table: 'pruned' })
+    const pruning = bench.createStore({ table: 'pruned' })
     const pruned = await acquireOrThrow(pruning, 'k', 'a')
     await pruning.release(makeGrant('k', 'a'))
     expect(await pruning.prune({ olderThanMs: 0 })).toBe(1)
@@ -244,8 +249,8 @@ describe('a server whose clock is changed', () => {
   })
 
   it('daylight saving does not change the expiry of a lease', async () => {
-    const berlin = bench.pool({ options: '-c timezone=Europe/Berlin' })
-    const store = bench.store({}, berlin)
+    const berlin = bench.createPool({ options: '-c timezone=Europe/Berlin' })
+    const store = bench.createStore({}, berlin)
     const one = async (sql: string) => Object.values((await berlin.query<object>(sql)).rows[0] ?? {})[0] as unknown
     const naiveHours: unknown[] = []
     // The clocks change in Berlin at these times, in March and in October.
@@ -265,7 +270,7 @@ describe('a server whose clock is changed', () => {
   })
 
   it("negative control: with the clients' clocks two hold the lock at once", async () => {
-    const pool = bench.pool()
+    const pool = bench.createPool()
     await pool.query('create table naive_clock (key text primary key, claim text, expires_ms bigint)')
     const acquire = async (claim: string, nowMs: number) => {
       const { rowCount } = await pool.query(

@@ -10,7 +10,7 @@ import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { sqliteStore } from '../../../../src/stores/sqlite/index.js'
 import { faultyStore, VirtualClock } from '../../../../src/testing/index.js'
 import { Gate } from '../../../cache/gate.js'
-import { createVirtualQuorum, isGranted, show } from '../world.js'
+import { createVirtualQuorum, formatAnswer, isGranted } from '../virtual-quorum.js'
 
 const stores = (n: number) => Array.from({ length: n }, () => memoryStore())
 
@@ -47,7 +47,7 @@ describe('quorumStore refuses', () => {
     const one = client({ indexes: [0, 1, 0] })
     one.hangConnections(1)
     const first = await one.acquire('a')
-    expect(first, show(first)).toMatchObject({ code: 'INVALID_ARGUMENT', option: 'stores[2]' })
+    expect(first, formatAnswer(first)).toMatchObject({ code: 'INVALID_ARGUMENT', option: 'stores[2]' })
     expect(await one.acquire('b')).toMatchObject({ code: 'INVALID_ARGUMENT' })
     expect((await one.advanceUntilSettled(one.store.renew([{ key: 'k', claim: 'a', ttlMs: 1 }]))).answer).toMatchObject(
       {
@@ -245,8 +245,8 @@ describe('records', () => {
   it('a key is shown as held only if a majority has it, and is listed once', async () => {
     const { client, servers } = createVirtualQuorum(3)
     const one = client()
-    await servers[0]?.connect().acquire(one.request('x', { key: 'minority' }))
-    await one.granted('a', { key: 'held' })
+    await servers[0]?.connect().acquire(one.makeAcquireRequest('x', { key: 'minority' }))
+    await one.acquireOrThrow('a', { key: 'held' })
     const look = async (key: string) => (await one.advanceUntilSettled(one.store.inspect(key))).answer
     expect(await look('minority')).toMatchObject({ state: 'free', remainingMs: 0 })
     expect(await look('held')).toMatchObject({ state: 'held', claim: 'a' })
@@ -293,7 +293,7 @@ it('a node whose method throws at once counts as one failed node', async () => {
 it('an attempt that fails late leaves the lease alone that a repeat of its claim has won', async () => {
   const [clock, gate] = [new VirtualClock(), new Gate()]
   const nodes = [0, 1, 2].map(() => memoryStore({ clock }))
-  const refuse = () => gate.pass().then(() => Promise.reject(new StoreError('refused', { outcome: 'none' })))
+  const refuse = () => gate.wait().then(() => Promise.reject(new StoreError('refused', { outcome: 'none' })))
   const failingOnce = nodes.map((node) => ({ ...node, acquire: vi.fn(node.acquire).mockImplementationOnce(refuse) }))
   const store = quorumStore(failingOnce, { clock })
   const request = { key: 'k', claim: 'a', holder: 'a', ttlMs: 60_000 }

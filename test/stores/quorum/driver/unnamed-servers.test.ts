@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
-import { granted } from '../harness.js'
+import { acquireOrThrow } from '../harness.js'
 import { Masters } from '../masters.js'
 
 let masters: Masters
@@ -42,7 +42,7 @@ describe.each([
     const [one, two] = [0, 0].map(() => quorumWithout(fields, [0, 1, 2]))
     if (one === undefined || two === undefined) throw new Error('two clients')
     const key = uniqueName()
-    const token = await granted(one, key, 'a')
+    const token = await acquireOrThrow(one, key, 'a')
     expect(await two.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
     expect(await one.release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
   })

@@ -4,7 +4,7 @@ import { describe, it } from 'vitest'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { runConformance, seededRandom, VirtualClock } from '../../../../src/testing/index.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 
 for (const nodes of [1, 2, 3, 4, 5]) {
   runConformance({
@@ -21,7 +21,7 @@ for (const nodes of [1, 2, 3, 4, 5]) {
         prune: () => stores.map((store) => store.prune({ olderThanMs: 0 })),
       }
     },
-    cases: ownConformance.filter(({ needs = [] }) => !needs.includes('open') && !needs.includes('fair')),
+    cases: extendedConformance.filter(({ needs = [] }) => !needs.includes('open') && !needs.includes('fair')),
     complete: true,
   })
 }

@@ -3,14 +3,14 @@ import { describe, expect, it } from 'vitest'
 import { createLeases, fixed, StoreError } from '../../../../src/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
 import { captureWarningsWithCode } from '../../../core/expected-warnings.js'
-import { createVirtualQuorum, expectStoreError, NODE_TIMEOUT_MS, TTL_MS, tokenAt } from '../world.js'
+import { createVirtualQuorum, expectStoreError, NODE_TIMEOUT_MS, readToken, TTL_MS } from '../virtual-quorum.js'
 
 describe('closed right after a release', () => {
   it('close waits until a slow node has received the release', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const one = client({ closeStores: true })
     one.connections[2]?.always('acquire', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     expect(await one.release('a')).toBe('released')
     const { tookMs } = await one.advanceUntilSettled(one.store.close())
     expect(tookMs).toBe(NODE_TIMEOUT_MS / 2)
@@ -22,7 +22,7 @@ describe('closed right after a release', () => {
     const { client } = createVirtualQuorum(3)
     const one = client({ closeStores: true })
     one.hangConnections(2)
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     expect(await one.release('a')).toBe('released')
     expect((await one.advanceUntilSettled(one.store.close())).tookMs).toBe(NODE_TIMEOUT_MS)
   })
@@ -35,19 +35,19 @@ describe('with some of five nodes hung', () => {
     one.hangConnections(...[1, 3].slice(0, hung))
     for (let round = 0; round < 3; round++) {
       const claim = `a${round}`
-      expect(await one.advanceUntilSettled(one.store.acquire(one.request(claim)))).toMatchObject({
+      expect(await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest(claim)))).toMatchObject({
         answer: { is: 'granted' },
         tookMs: 0,
       })
-      expect(await one.advanceUntilSettled(one.store.acquire(one.request('b')))).toMatchObject({
+      expect(await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest('b')))).toMatchObject({
         answer: { is: 'held' },
         tookMs: 0,
       })
-      expect(await one.renewed(claim)).toBe('renewed')
+      expect(await one.renew(claim)).toBe('renewed')
       expect(await one.release(claim)).toBe('released')
       await clock.advance(3 * NODE_TIMEOUT_MS)
     }
-    one.heal(1, 3)
+    one.healConnections(1, 3)
     await clock.advance(10_000)
     expect(await holders()).toEqual([undefined, undefined, undefined, undefined, undefined])
   })
@@ -55,15 +55,15 @@ describe('with some of five nodes hung', () => {
   it('3 hung: every operation is unknown within one node timeout, and never "held"', async () => {
     const { client, clock } = createVirtualQuorum(5)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     await clock.advance(1)
     one.hangConnections(0, 1, 2)
     for (const claim of ['a', 'b']) {
-      const { answer, tookMs } = await one.advanceUntilSettled(one.store.acquire(one.request(claim)))
+      const { answer, tookMs } = await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest(claim)))
       expectStoreError(answer, 'unknown') // of "b" as well: those that hung may have granted it
       expect(tookMs).toBe(NODE_TIMEOUT_MS)
     }
-    expect(await one.renewed('a')).toBe('unknown')
+    expect(await one.renew('a')).toBe('unknown')
     const operations: (() => Promise<unknown>)[] = [
       () => one.store.inspect('k'),
       () => one.store.revoke('k'),
@@ -75,10 +75,10 @@ describe('with some of five nodes hung', () => {
 
   it('1 hung and 1 taken by a rival: the outcome is unknown, and the claim is withdrawn', async () => {
     const { client, clock, servers, holders } = createVirtualQuorum(3)
-    await servers[0]?.connect().acquire(client().request('rival'))
+    await servers[0]?.connect().acquire(client().makeAcquireRequest('rival'))
     const one = client()
     one.connections[2]?.next('acquire', { dropAfter: true }) // applied, but the reply is lost
-    const { answer } = await one.advanceUntilSettled(one.store.acquire(one.request('a')))
+    const { answer } = await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest('a')))
     expectStoreError(answer, 'unknown')
     expect(String(answer)).toContain('1 granted, 1 held by others')
     await clock.advance(5 * NODE_TIMEOUT_MS)
@@ -90,7 +90,9 @@ describe('with some of five nodes hung', () => {
     const { client } = createVirtualQuorum(3)
     const one = client()
     one.hangConnections(1, 2)
-    const { answer, tookMs } = await one.advanceUntilSettled(one.store.acquire(one.request('a'), { timeoutMs: 93 }))
+    const { answer, tookMs } = await one.advanceUntilSettled(
+      one.store.acquire(one.makeAcquireRequest('a'), { timeoutMs: 93 }),
+    )
     expectStoreError(answer, 'unknown')
     expect(tookMs).toBeCloseTo(30, 5)
   })
@@ -101,7 +103,7 @@ describe('a node that throws', () => {
     const { client, servers } = createVirtualQuorum(3)
     const one = client()
     const two = client()
-    await servers[0]?.connect().acquire(two.request('rival'))
+    await servers[0]?.connect().acquire(two.makeAcquireRequest('rival'))
     one.connections[1]?.next('acquire', { dropBefore: 'error' })
     one.connections[2]?.next('acquire', { dropBefore: 'error' })
     expectStoreError(await one.acquire('a'), 'none')
@@ -114,7 +116,7 @@ describe('a node that throws', () => {
 
   it.each([0, 1, 2])('a held key is reported as held although node %i fails at once', async (down) => {
     const { client } = createVirtualQuorum(3)
-    await client().granted('b')
+    await client().acquireOrThrow('b')
     const one = client()
     one.connections[down]?.always('acquire', { dropBefore: 'error' })
     for (const [index, to] of one.connections.entries())
@@ -152,7 +154,7 @@ describe('late answers', () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const two = client()
     two.hangConnections(2)
-    await two.granted('b')
+    await two.acquireOrThrow('b')
     const one = client()
     one.connections[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
@@ -165,7 +167,7 @@ describe('late answers', () => {
     const { client, clock, servers } = createVirtualQuorum(5)
     const two = client()
     two.hangConnections(3, 4)
-    await two.granted('b')
+    await two.acquireOrThrow('b')
     const one = client()
     one.connections[4]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
@@ -179,11 +181,11 @@ describe('late answers', () => {
   it('a late vote for an earlier attempt is undone when the later attempt is refused', async () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const two = client()
-    await two.granted('b')
+    await two.acquireOrThrow('b')
     const one = client()
     for (const index of [0, 1]) one.connections[index]?.next('acquire', {}, { delayAfterMs: 50 })
     one.connections[2]?.next('acquire', { delayBeforeMs: 30, delayAfterMs: 5 }, { delayAfterMs: 40 })
-    const answers = [one.store.acquire(one.request('a')), one.store.acquire(one.request('a'))]
+    const answers = [one.store.acquire(one.makeAcquireRequest('a')), one.store.acquire(one.makeAcquireRequest('a'))]
     await clock.advance(20)
     await two.store.release({ key: 'k', claim: 'b', token: 1, holder: 'b' })
     expect(await clock.advanceUntil(Promise.all(answers))).toMatchObject([{ because: 'held' }, { because: 'held' }])
@@ -195,7 +197,7 @@ describe('late answers', () => {
     const { client, clock } = createVirtualQuorum(3)
     const two = client()
     two.hangConnections(2)
-    await two.granted('b')
+    await two.acquireOrThrow('b')
     const one = client()
     one.connections[2]?.next('acquire', { delayBeforeMs: 5 })
     one.connections[2]?.always('withdraw', { delayBeforeMs: 50 })
@@ -211,7 +213,7 @@ describe('late answers', () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const two = client()
     two.hangConnections(2)
-    await two.granted('b')
+    await two.acquireOrThrow('b')
     const one = client()
     one.connections[2]?.next('acquire', { delayBeforeMs: 5 })
     one.connections[2]?.next('release', { dropBefore: true })
@@ -226,7 +228,7 @@ describe('late answers', () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
     one.connections[2]?.next('acquire', { delayBeforeMs: TTL_MS / 2 })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     expect(await one.release('a')).toBe('released')
     await clock.advance(TTL_MS)
     expect(await servers[2]?.inspect()).toBeNull()
@@ -236,7 +238,7 @@ describe('late answers', () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
     one.connections[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     expect(await one.release('a')).toBe('released')
     expect(one.connections[2]?.callsOf('release')).toHaveLength(0)
     await clock.advance(NODE_TIMEOUT_MS)
@@ -250,7 +252,7 @@ describe('late answers', () => {
     const one = client()
     one.connections[2]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
     one.connections[2]?.always('withdraw', { delayAfterMs: 5 * NODE_TIMEOUT_MS })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     expect(await one.release('a')).toBe('released')
     await clock.advance(4 * NODE_TIMEOUT_MS)
     expect(await servers[2]?.holder()).toBeUndefined()
@@ -261,7 +263,7 @@ describe('late answers', () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const one = client()
     for (const index of [1, 2]) one.connections[index]?.next('acquire', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
-    const answer = one.store.acquire(one.request('a'))
+    const answer = one.store.acquire(one.makeAcquireRequest('a'))
     await clock.settle()
     await one.store.withdraw('k', 'a')
     expect((await one.advanceUntilSettled(answer)).answer).toMatchObject({ is: 'held', because: 'ended' })
@@ -274,30 +276,30 @@ describe('healing', () => {
   it('a node that restarted empty gets the lease and its token at the next renewal', async () => {
     const { client, servers, holders, clock } = createVirtualQuorum(3)
     const one = client()
-    const grant = await one.granted('a', { meta: { job: 1 } })
+    const grant = await one.acquireOrThrow('a', { meta: { job: 1 } })
     servers[1]?.restartEmpty()
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(1)
     expect(await holders()).toEqual(['a', 'a', 'a'])
     expect(await servers[1]?.inspect()).toMatchObject({ token: grant.token, holder: 'holder of a', meta: { job: 1 } })
     // After healing, another node may fail.
     servers[0]?.restartEmpty()
     expect(await client().acquire('b')).toMatchObject({ is: 'held', holder: 'holder of a' })
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
   })
 
   it('no node is healed without a renewal by a majority, or after the lease has ended', async () => {
     const { client, servers, clock } = createVirtualQuorum(5)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[0]?.restartEmpty()
     one.hangConnections(2, 3, 4)
-    expect(await one.renewed('a')).toBe('unknown')
+    expect(await one.renew('a')).toBe('unknown')
     await clock.advance(1)
     expect(await servers[0]?.holder()).toBeUndefined()
-    one.heal(2, 3, 4)
+    one.healConnections(2, 3, 4)
     one.connections[0]?.next('renew', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     expect(await one.release('a')).toBe('released')
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[0]?.holder()).toBeUndefined()
@@ -306,10 +308,10 @@ describe('healing', () => {
   it('a healing request that arrives after the lease has ended is undone', async () => {
     const { client, servers, clock } = createVirtualQuorum(3)
     const one = client({ nodeTimeoutMs: 2 * TTL_MS })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[1]?.restartEmpty()
     one.connections[1]?.always('acquire', { delayBeforeMs: 1.5 * TTL_MS })
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(1.6 * TTL_MS)
     expect(await servers[1]?.inspect()).toMatchObject({ state: 'free', changes: 1 })
   })
@@ -318,7 +320,7 @@ describe('healing', () => {
     const { client, servers, clock } = createVirtualQuorum(3)
     const one = client()
     const keys = Array.from({ length: 20 }, (_, i) => `k${i}`)
-    for (const key of keys) await one.store.acquire(one.request('a', { key }))
+    for (const key of keys) await one.store.acquire(one.makeAcquireRequest('a', { key }))
     servers[1]?.restartEmpty()
     one.connections[1]?.always('acquire', { delayBeforeMs: 10 })
     await one.store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: TTL_MS })))
@@ -332,15 +334,15 @@ describe('healing', () => {
   it('healing waits while a rival has the node, and skips a revoked lease', async () => {
     const { client, servers, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[1]?.restartEmpty()
-    await servers[1]?.connect().acquire(one.request('x'))
-    expect(await one.renewed('a')).toBe('renewed')
+    await servers[1]?.connect().acquire(one.makeAcquireRequest('x'))
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(1)
     expect(await holders()).toEqual(['a', 'x', 'a'])
     servers[1]?.restartEmpty()
     expect((await one.advanceUntilSettled(one.store.revoke('k'))).answer).toMatchObject({ claim: 'a' })
-    expect(await one.renewed('a')).toBe('lost: revoked')
+    expect(await one.renew('a')).toBe('lost: revoked')
     await clock.advance(1)
     expect(await servers[1]?.holder()).toBeUndefined()
     // The revoked lease stays until it expires, so that its holder has time to stop.
@@ -351,20 +353,20 @@ describe('healing', () => {
     const { client, servers, holders, clock } = createVirtualQuorum(5)
     const one = client()
     one.hangConnections(4)
-    const grant = await one.granted('a', { meta: { job: 1 }, tokenFloor: 2 ** 51 })
+    const grant = await one.acquireOrThrow('a', { meta: { job: 1 }, tokenFloor: 2 ** 51 })
     // This node has a smaller token for the claim, as if only the first round had reached it.
-    await servers[4]?.connect().acquire(one.request('a', { tokenFloor: 1, meta: { job: 1 } }))
+    await servers[4]?.connect().acquire(one.makeAcquireRequest('a', { tokenFloor: 1, meta: { job: 1 } }))
     const other = client()
     servers[0]?.restartEmpty()
-    expect(await other.renewed('a')).toBe('renewed')
+    expect(await other.renew('a')).toBe('renewed')
     await clock.advance(1)
     expect(await holders()).toEqual(['a', 'a', 'a', 'a', 'a'])
     expect(await servers[0]?.inspect()).toMatchObject({ token: grant.token, holder: 'holder of a', meta: { job: 1 } })
     expect(other.connections[1]?.callsOf('inspect')).toHaveLength(1)
     servers[1]?.restartEmpty()
-    expect(await other.renewed('a')).toBe('renewed')
+    expect(await other.renew('a')).toBe('renewed')
     await clock.advance(1)
-    expect(await tokenAt(servers[1])).toBe(grant.token)
+    expect(await readToken(servers[1])).toBe(grant.token)
     expect(other.connections[1]?.callsOf('inspect')).toHaveLength(1) // the token was read once
   })
 
@@ -372,31 +374,31 @@ describe('healing', () => {
     const { client, servers, clock } = createVirtualQuorum(3)
     const one = client()
     const other = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[0]?.restartEmpty()
     for (const to of other.connections) to.next('inspect', { delayAfterMs: 20 })
-    expect(await other.renewed('a')).toBe('renewed')
+    expect(await other.renew('a')).toBe('renewed')
     expect(await other.release('a')).toBe('released')
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[0]?.inspect()).toBeNull()
 
-    await one.granted('b')
+    await one.acquireOrThrow('b')
     servers[0]?.restartEmpty()
     for (const to of other.connections) to.next('inspect', { delayBeforeMs: 20 })
-    expect(await other.renewed('b')).toBe('renewed')
+    expect(await other.renew('b')).toBe('renewed')
     await servers[1]?.connect().revoke('k')
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[0]?.holder()).toBeUndefined()
 
     const more = createVirtualQuorum(3)
-    await more.client().granted('c')
+    await more.client().acquireOrThrow('c')
     const adopter = more.client()
     more.servers[0]?.restartEmpty()
     adopter.connections[1]?.next('inspect', { dropBefore: true })
-    expect(await adopter.renewed('c')).toBe('renewed')
+    expect(await adopter.renew('c')).toBe('renewed')
     await more.clock.advance(2 * NODE_TIMEOUT_MS)
     expect(await more.servers[0]?.holder()).toBeUndefined()
-    expect(await adopter.renewed('c')).toBe('renewed') // and tries again
+    expect(await adopter.renew('c')).toBe('renewed') // and tries again
     await more.clock.advance(1)
     expect(await more.servers[0]?.holder()).toBe('c')
   })
@@ -405,7 +407,7 @@ describe('healing', () => {
     const { client, servers, clock } = createVirtualQuorum(3)
     const one = client()
     const keys = Array.from({ length: 1000 }, (_, i) => `k${i}`)
-    for (const key of keys) await one.store.acquire(one.request('a', { key }))
+    for (const key of keys) await one.store.acquire(one.makeAcquireRequest('a', { key }))
     servers[1]?.restartEmpty()
     const before = one.connections[1]?.callsOf('acquire').length ?? 0
     one.connections[1]?.always('acquire', { delayBeforeMs: 10 })
@@ -425,7 +427,7 @@ describe('a node that restarted without its data', () => {
     const made = createVirtualQuorum(3)
     const one = made.client({ waitAfterLossMs })
     one.hangConnections(2)
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     made.servers[1]?.restartEmpty()
     const two = made.client({ waitAfterLossMs })
     return { ...made, two }
@@ -452,17 +454,17 @@ describe('a recently restarted node', () => {
   it('a restarted node does not count in renewals until waitAfterLossMs has passed', async () => {
     const { client, servers, clock } = createVirtualQuorum(3)
     const one = client({ waitAfterLossMs: TTL_MS })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[1]?.restartEmpty()
     one.hangConnections(2)
-    expect(await one.renewed('a')).toBe('unknown') // of nodes 0 and 1 only 0 has a vote
-    one.heal(2)
+    expect(await one.renew('a')).toBe('unknown') // of nodes 0 and 1 only 0 has a vote
+    one.healConnections(2)
     for (let round = 0; round < 4; round++) {
       await clock.advance(TTL_MS / 3)
-      expect(await one.renewed('a')).toBe('renewed')
+      expect(await one.renew('a')).toBe('renewed')
     }
     one.hangConnections(2)
-    expect(await one.renewed('a')).toBe('renewed') // healed, and up for longer than a ttl
+    expect(await one.renew('a')).toBe('renewed') // healed, and up for longer than a ttl
   })
 })
 
@@ -472,7 +474,7 @@ describe('tokens', () => {
     const one = client()
     let last = 0
     for (const claim of ['a', 'b', 'c']) {
-      const { token } = await one.granted(claim, { tokenFloor: 2 ** 52 })
+      const { token } = await one.acquireOrThrow(claim, { tokenFloor: 2 ** 52 })
       expect(token).toBeGreaterThan(last)
       last = token
       await one.release(claim)
@@ -483,10 +485,10 @@ describe('tokens', () => {
 
   it('tokens follow the wall clock, so they rise after every node has lost its data', async () => {
     const { client, clock, servers } = createVirtualQuorum(3)
-    const first = await client().granted('a')
+    const first = await client().acquireOrThrow('a')
     for (const server of servers) server.restartEmpty()
     await clock.advance(1)
-    expect((await client().granted('b')).token).toBeGreaterThan(first.token)
+    expect((await client().acquireOrThrow('b')).token).toBeGreaterThan(first.token)
     expect(first.token).toBeGreaterThanOrEqual(Date.UTC(2026, 0, 1) * 1000)
   })
 
@@ -497,15 +499,15 @@ describe('tokens', () => {
       [0, 2 ** 51],
       [1, 2 ** 52],
     ] as const) {
-      await servers[index]?.connect().acquire(one.request('x', { tokenFloor: floor }))
+      await servers[index]?.connect().acquire(one.makeAcquireRequest('x', { tokenFloor: floor }))
       await servers[index]?.connect().withdraw('k', 'x')
     }
     one.connections[1]?.next('acquire', { delayBeforeMs: 10 })
     for (const index of [2, 3, 4]) one.connections[index]?.next('acquire', {}, { delayBeforeMs: 20 })
     one.hangConnections(4)
-    const { token } = await one.granted('a')
+    const { token } = await one.acquireOrThrow('a')
     await clock.advance(NODE_TIMEOUT_MS)
-    const at = await Promise.all(servers.map(tokenAt))
+    const at = await Promise.all(servers.map(readToken))
     expect(at.filter((other) => other === token).length).toBeGreaterThanOrEqual(3)
   })
 })
@@ -536,7 +538,7 @@ describe('under the client', () => {
     expect(next.token).toBeGreaterThan(first.token)
     await clock.advanceUntil(next.release())
     await clock.advanceUntil(leases.close())
-    one.heal(0)
+    one.healConnections(0)
     await clock.advance(TTL_MS)
     expect(await holders()).toEqual([undefined, undefined, undefined])
   })

@@ -2,17 +2,22 @@
 // the guard that it covers.
 import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/index.js'
-import { createVirtualQuorum, expectStoreError, NODE_TIMEOUT_MS, TTL_MS, tokenAt } from '../world.js'
+import { createVirtualQuorum, expectStoreError, NODE_TIMEOUT_MS, readToken, TTL_MS } from '../virtual-quorum.js'
 
 /** `b` holds nodes 0 and 1 of three, until `free` releases it. */
 async function heldByOther() {
   const made = createVirtualQuorum(3)
   const two = made.client()
   two.hangConnections(2)
-  await two.granted('b')
+  await two.acquireOrThrow('b')
   const one = made.client()
   const free = () => two.store.release({ key: 'k', claim: 'b', token: 1, holder: 'b' })
-  return { ...made, one, free, ask: () => one.store.acquire(one.request('a')).catch((error: Error) => error) }
+  return {
+    ...made,
+    one,
+    free,
+    ask: () => one.store.acquire(one.makeAcquireRequest('a')).catch((error: Error) => error),
+  }
 }
 
 describe('two attempts of one claim', () => {
@@ -33,7 +38,7 @@ describe('two attempts of one claim', () => {
       await clock.advance(5 * NODE_TIMEOUT_MS)
       expect(await holders()).toEqual(['a', 'a', 'a'])
       for (const to of one.connections) expect(to.callsOf('withdraw')).toEqual([])
-      expect(await one.renewed('a')).toBe('renewed')
+      expect(await one.renew('a')).toBe('renewed')
     },
   )
 
@@ -54,7 +59,7 @@ describe('two attempts of one claim', () => {
   it('when one attempt fails and withdraws the claim, the votes of the other are discarded', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    const ask = () => one.store.acquire(one.request('a')).catch((error: Error) => error)
+    const ask = () => one.store.acquire(one.makeAcquireRequest('a')).catch((error: Error) => error)
     for (const to of one.connections) to.next('acquire', { delayAfterMs: 50 }, { dropBefore: 'error' })
     const first = ask()
     await clock.advance(10)
@@ -92,7 +97,7 @@ describe('undoing votes', () => {
     const { client, clock, servers } = createVirtualQuorum(3, undefined, { waitAfterLossMs: TTL_MS })
     const two = client()
     two.hangConnections(2)
-    await two.granted('b')
+    await two.acquireOrThrow('b')
     servers[2]?.restartEmpty()
     const one = client()
     one.connections[2]?.next('acquire', { delayAfterMs: 20 })
@@ -106,7 +111,7 @@ it('a grant is undone when the node then fails to report its uptime', async () =
   const { client, clock, servers } = createVirtualQuorum(3)
   const two = client()
   two.hangConnections(2)
-  await two.granted('b')
+  await two.acquireOrThrow('b')
   const one = client({ waitAfterLossMs: TTL_MS })
   const fail = async () => Promise.reject(new StoreError('the connection was closed', { outcome: 'none' }))
   Object.assign(one.connections[2] as object, { keptForMs: fail })
@@ -120,7 +125,7 @@ describe('a handover', () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const one = client()
     for (const to of one.connections) to.next('acquire', { delayAfterMs: 50 })
-    const first = one.store.acquire(one.request('a'))
+    const first = one.store.acquire(one.makeAcquireRequest('a'))
     await clock.advance(10)
     expect(await one.acquire('b', { replaces: 'a' })).toMatchObject({ is: 'granted', replaced: true })
     expect(await clock.advanceUntil(first)).toMatchObject({ is: 'held', because: 'ended' })
@@ -131,7 +136,7 @@ describe('a handover', () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
     one.connections[0]?.next('acquire', { delayBeforeMs: 50 })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     await clock.advance(TTL_MS)
     expect(await servers[0]?.holder()).toBe('a')
     for (const to of one.connections.slice(2)) to.next('acquire', { delayAfterMs: 50 }, { delayAfterMs: 50 })
@@ -142,7 +147,7 @@ describe('a handover', () => {
   it('healing of the old claim does not undo a handover', async () => {
     const { client, clock, servers, holders } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[1]?.restartEmpty()
     one.connections[1]?.next('renew', { delayAfterMs: 20 })
     const renewal = one.store.renew([{ key: 'k', claim: 'a', ttlMs: TTL_MS }])
@@ -157,7 +162,7 @@ describe('a handover', () => {
   it('a failed handover ends both claims on every node', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     for (const index of [1, 2]) one.connections[index]?.next('acquire', { dropBefore: 'error' })
     expectStoreError(await one.acquire('b', { replaces: 'a' }), 'none')
     await clock.advance(5 * NODE_TIMEOUT_MS)
@@ -166,7 +171,7 @@ describe('a handover', () => {
 
   it('a refused handover ends both claims on the nodes that it may still reach', async () => {
     const { one, clock, servers } = await heldByOther()
-    await servers[2]?.connect().acquire(one.request('a'))
+    await servers[2]?.connect().acquire(one.makeAcquireRequest('a'))
     one.connections[2]?.next('acquire', { dropBefore: true })
     expect(await one.acquire('c', { replaces: 'a' })).toMatchObject({ is: 'held' })
     await clock.advance(5 * NODE_TIMEOUT_MS)
@@ -178,7 +183,7 @@ describe('a revoked lease', () => {
   it('a revoked lease lasts until its expiry, even if its claim is granted again by an empty node', async () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     expect((await one.advanceUntilSettled(one.store.revoke('k'))).answer).toMatchObject({ claim: 'a' })
     servers[2]?.restartEmpty()
     for (const index of [0, 1]) one.connections[index]?.next('acquire', { delayAfterMs: 5 })
@@ -190,9 +195,9 @@ describe('a revoked lease', () => {
   it('a revoked lease stays on all nodes after its renewal is refused', async () => {
     const { client, clock, servers } = createVirtualQuorum(5)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     for (const index of [0, 1, 2]) await servers[index]?.connect().revoke('k')
-    expect(await one.renewed('a')).toBe('lost: revoked')
+    expect(await one.renew('a')).toBe('lost: revoked')
     await clock.advance(5 * NODE_TIMEOUT_MS)
     for (const to of one.connections) expect(to.callsOf('withdraw')).toEqual([])
   })
@@ -200,7 +205,7 @@ describe('a revoked lease', () => {
   it('a forced revocation also frees a node that did not answer', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     one.connections[2]?.next('revoke', { dropBefore: true })
     expect((await one.advanceUntilSettled(one.store.revoke('k', { force: true }))).answer).toMatchObject({ claim: 'a' })
     await clock.advance(5 * NODE_TIMEOUT_MS)
@@ -212,21 +217,21 @@ describe('a renewal', () => {
   it('the renewal of a healed node does not count shortly after its restart', async () => {
     const { client, servers, clock, holders } = createVirtualQuorum(3)
     const one = client({ waitAfterLossMs: TTL_MS })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[1]?.restartEmpty()
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(1)
     expect(await holders()).toEqual(['a', 'a', 'a'])
     one.hangConnections(2)
-    expect(await one.renewed('a')).toBe('unknown')
+    expect(await one.renew('a')).toBe('unknown')
   })
 
   it('a renewal that is missing from the answer of a node counts as unknown', async () => {
     const { client } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     for (const to of one.connections.slice(1)) Object.assign(to, { renew: async () => [] })
-    expect(await one.renewed('a')).toBe('unknown')
+    expect(await one.renew('a')).toBe('unknown')
   })
 
   it('a renewal rejects when it finds that two nodes are one server', async () => {
@@ -239,10 +244,10 @@ describe('a renewal', () => {
   it('a renewal heals the node that answered last', async () => {
     const { client, servers, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     servers[1]?.restartEmpty()
     one.connections[1]?.next('renew', { delayAfterMs: 20 })
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await holders()).toEqual(['a', 'a', 'a'])
   })
@@ -250,12 +255,12 @@ describe('a renewal', () => {
   it('a renewal extends the local state, so healing after the first ttl needs no inspection', async () => {
     const { client, servers, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     await clock.advance(0.6 * TTL_MS)
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(0.6 * TTL_MS)
     servers[1]?.restartEmpty()
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(1)
     expect(await holders()).toEqual(['a', 'a', 'a'])
     for (const to of one.connections) expect(to.callsOf('inspect')).toEqual([])
@@ -264,12 +269,12 @@ describe('a renewal', () => {
   it('the ttl of a renewal counts from its request, and healing that arrives later is undone', async () => {
     const { client, servers, clock } = createVirtualQuorum(3)
     const one = client({ nodeTimeoutMs: 2 * TTL_MS })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     await clock.advance(0.8 * TTL_MS)
     servers[1]?.restartEmpty()
     for (const to of one.connections) to.next('renew', { delayAfterMs: 0.9 * TTL_MS })
     one.connections[1]?.next('acquire', { delayBeforeMs: 0.3 * TTL_MS })
-    expect(await one.renewed('a')).toBe('renewed')
+    expect(await one.renew('a')).toBe('renewed')
     await clock.advance(0.5 * TTL_MS)
     expect(await servers[1]?.inspect()).toMatchObject({ state: 'free', changes: 1 })
   })
@@ -278,13 +283,13 @@ describe('a renewal', () => {
     const { client, servers, clock } = createVirtualQuorum(5)
     const one = client()
     one.hangConnections(0)
-    const { token } = await one.granted('a', { tokenFloor: 2 ** 51 })
-    await servers[0]?.connect().acquire(one.request('a', { tokenFloor: 1 })) // reached by an earlier round only
+    const { token } = await one.acquireOrThrow('a', { tokenFloor: 2 ** 51 })
+    await servers[0]?.connect().acquire(one.makeAcquireRequest('a', { tokenFloor: 1 })) // reached by an earlier round only
     servers[4]?.restartEmpty()
     const other = client()
-    expect(await other.renewed('a')).toBe('renewed')
+    expect(await other.renew('a')).toBe('renewed')
     await clock.advance(NODE_TIMEOUT_MS)
-    expect(await tokenAt(servers[4])).toBe(token)
+    expect(await readToken(servers[4])).toBe(token)
   })
 })
 
@@ -297,7 +302,7 @@ describe('the ttl', () => {
       acquire: async (...given: Parameters<typeof acquire>) => ({ ...(await acquire(...given)), ttlMs: 9 * TTL_MS }),
     })
     one.connections[2]?.next('acquire', { delayAfterMs: 5 })
-    expect(await one.granted('a')).toMatchObject({ ttlMs: TTL_MS })
+    expect(await one.acquireOrThrow('a')).toMatchObject({ ttlMs: TTL_MS })
   })
 })
 
@@ -306,7 +311,7 @@ describe('an answer that comes after its timeout', () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const one = client({ answersLate: true })
     one.connections[2]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     await clock.advance(4 * NODE_TIMEOUT_MS)
     expect(await servers[2]?.holder()).toBe('a')
     expect(await one.release('a')).toBe('released')
@@ -320,7 +325,7 @@ describe('an answer that comes after its timeout', () => {
     const one = client({ answersLate: true })
     one.connections[2]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
     one.connections[2]?.always('withdraw', { delayAfterMs: 5 * NODE_TIMEOUT_MS })
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     expect(await one.release('a')).toBe('released')
     await clock.advance(4 * NODE_TIMEOUT_MS)
     expect(await servers[2]?.holder()).toBeUndefined()
@@ -332,9 +337,9 @@ describe('the end of a claim', () => {
   it('a release cancels an attempt that is under way', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     for (const to of one.connections) to.next('acquire', { delayAfterMs: 50 })
-    const again = one.store.acquire(one.request('a'))
+    const again = one.store.acquire(one.makeAcquireRequest('a'))
     await clock.advance(10)
     const release = one.store.release({ key: 'k', claim: 'a', token: 1, holder: 'a' })
     expect(await clock.advanceUntil(again)).toMatchObject({ is: 'held', because: 'ended' })
@@ -346,7 +351,7 @@ describe('the end of a claim', () => {
   it('a withdrawal is retried until the node confirms it', async () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
-    await one.granted('a')
+    await one.acquireOrThrow('a')
     one.connections[2]?.next('withdraw', { dropBefore: true }, { dropBefore: 'error' })
     await one.advanceUntilSettled(one.store.withdraw('k', 'a'))
     await clock.advance(20 * NODE_TIMEOUT_MS)
@@ -370,7 +375,7 @@ describe('the end of a claim', () => {
     const one = client()
     one.connections[2]?.hang('withdraw')
     const keys = Array.from({ length: 100 }, (_, i) => `k${i}`)
-    for (const key of keys) await one.store.acquire(one.request('a', { key }))
+    for (const key of keys) await one.store.acquire(one.makeAcquireRequest('a', { key }))
     await Promise.all(keys.map((key) => one.advanceUntilSettled(one.store.withdraw(key, 'a'))))
     await clock.advance(1.5 * NODE_TIMEOUT_MS)
     const onTheirWay = one.connections[2]?.callsOf('withdraw').filter(({ state }) => state === 'waiting')

@@ -4,19 +4,19 @@ import { createLeases, type Lease } from '../../../../src/index.js'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { faultyStore, VirtualClock } from '../../../../src/testing/index.js'
-import { type Client, createVirtualQuorum, NODE_TIMEOUT_MS, TTL_MS } from '../world.js'
+import { createVirtualQuorum, NODE_TIMEOUT_MS, TTL_MS, type VirtualClient } from '../virtual-quorum.js'
 
 const LATENCY_MS = 5
 
 /** Rivals that ask again as soon as they are refused, over a slow network. So a free node is nearly always taken. */
-function contend(rivals: readonly Client[]) {
+function contend(rivals: readonly VirtualClient[]) {
   let on = true
   const granted: string[] = []
-  const ask = async (one: Client, name: string) => {
+  const ask = async (one: VirtualClient, name: string) => {
     for (const to of one.connections) to.always('any', { delayBeforeMs: LATENCY_MS, delayAfterMs: LATENCY_MS })
     for (let round = 0; on; round++) {
       const claim = `${name}.${round}`
-      const answer = await one.store.acquire(one.request(claim)).catch(() => undefined)
+      const answer = await one.store.acquire(one.makeAcquireRequest(claim)).catch(() => undefined)
       if (answer?.is !== 'granted') continue
       granted.push(claim)
       return
@@ -58,7 +58,7 @@ describe('a claim whose vote was undone on a node', () => {
   it('the client continues with a new claim, so that its lease includes every node', async () => {
     const { client, clock, servers, holders } = createVirtualQuorum(3)
     const holder = client()
-    await holder.granted('a')
+    await holder.acquireOrThrow('a')
     await clock.advance(1)
     servers[0]?.restartEmpty()
     const leases = createLeases({ store: client().store, clock, ttlMs: TTL_MS })
@@ -93,13 +93,13 @@ describe('leases of ten years that replace each other', () => {
 
   it('a node that missed one replacement gets the next, so that another node may fail', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
-    await client().granted('0', { ttlMs })
+    await client().acquireOrThrow('0', { ttlMs })
     for (const down of [0, 1, 2]) {
       const cutOff = client()
       cutOff.connections[down]?.always('any', { dropBefore: 'error' })
-      await cutOff.granted(`missed by ${down}`, { ttlMs, replaces: `${down}` })
+      await cutOff.acquireOrThrow(`missed by ${down}`, { ttlMs, replaces: `${down}` })
       await clock.advance(1_000)
-      await client().granted(`${down + 1}`, { ttlMs, replaces: `missed by ${down}` })
+      await client().acquireOrThrow(`${down + 1}`, { ttlMs, replaces: `missed by ${down}` })
       await clock.advance(1_000)
       expect(await holders()).toEqual(Array(3).fill(`${down + 1}`))
     }
@@ -109,9 +109,9 @@ describe('leases of ten years that replace each other', () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const first = client()
     first.connections[0]?.next('acquire', { dropBefore: 'error' })
-    await first.granted('old', { ttlMs })
+    await first.acquireOrThrow('old', { ttlMs })
     await clock.advance(2)
-    await client().granted('new', { ttlMs, replaces: 'old' })
+    await client().acquireOrThrow('new', { ttlMs, replaces: 'old' })
     await clock.advance(10_000)
     expect([await holders(), clock.pending]).toEqual([['new', 'new', 'new'], 0])
   })
@@ -119,10 +119,10 @@ describe('leases of ten years that replace each other', () => {
   it('healing does not replace a short lease on a node, but waits for its end', async () => {
     const { client, clock, servers, holders } = createVirtualQuorum(3)
     const one = client()
-    await servers[0]?.connect().acquire(one.request('short'))
+    await servers[0]?.connect().acquire(one.makeAcquireRequest('short'))
     one.connections[0]?.next('acquire', { dropBefore: 'error' })
     await clock.advance(1_000)
-    await one.granted('long', { ttlMs })
+    await one.acquireOrThrow('long', { ttlMs })
     await clock.advance(1_000)
     expect(await holders()).toEqual(['short', 'long', 'long'])
     await clock.advance(3 * TTL_MS)
@@ -132,10 +132,10 @@ describe('leases of ten years that replace each other', () => {
   it('healing does not replace its own claim on a node that has it with a smaller token', async () => {
     const { client, clock, servers, holders } = createVirtualQuorum(3)
     const one = client()
-    await servers[0]?.connect().acquire(one.request('a', { ttlMs }))
+    await servers[0]?.connect().acquire(one.makeAcquireRequest('a', { ttlMs }))
     one.connections[0]?.next('acquire', { dropBefore: 'error' })
     await clock.advance(1_000)
-    const { token } = await one.granted('a', { ttlMs })
+    const { token } = await one.acquireOrThrow('a', { ttlMs })
     await clock.advance(1_000)
     expect(await holders()).toEqual(['a', 'a', 'a'])
     expect(await servers[0]?.inspect()).toMatchObject({ token, changes: 1 })

@@ -11,8 +11,8 @@ import {
   seededRandom,
   VirtualClock,
 } from '../../../../src/testing/index.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
-import { lagging } from '../lag.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { withRandomLag } from '../lag.js'
 
 const SEEDS = Array.from({ length: process.env.HOLDFAST_SOAK === '1' ? 150 : 6 }, (_, i) => i + 1)
 const DAY_MS = 86_400_000
@@ -43,7 +43,7 @@ async function failures(
     const nodes = Array.from({ length: 3 + (seed % 3) }, () => memoryStore({ clock }))
     const slow = nodes[Math.floor(random.unit() * nodes.length)]
     const connect = (node: LeaseStore) =>
-      laggingNodes === 'all' || node === slow ? lagging(node, clock, random) : prompt(node)
+      laggingNodes === 'all' || node === slow ? withRandomLag(node, clock, random) : prompt(node)
     const open = () => flaw(quorumStore(nodes.map(connect), { clock, random, closeStores: false }))
     const prune = () => nodes.map((node) => node.prune({ olderThanMs: 0 }))
     return { store: open(), open, prune, passMs }
@@ -53,13 +53,13 @@ async function failures(
 }
 
 it.each(SEEDS)('a quorum with a lagging node passes every conformance case (seed %i)', async (seed) => {
-  expect(await failures(seed, ownConformance)).toEqual([])
+  expect(await failures(seed, extendedConformance)).toEqual([])
 })
 
 it.each(['one', 'all'] as const)(
   'the case that waits for `remainingMs` passes without a long wait, with lag on %s of the nodes',
   async (laggingNodes) => {
-    const cases = ownConformance.filter(({ id }) => id === 'G13-remaining-is-an-upper-bound')
+    const cases = extendedConformance.filter(({ id }) => id === 'G13-remaining-is-an-upper-bound')
     expect(cases).toHaveLength(1)
 
     const failed: string[] = []
@@ -88,7 +88,7 @@ async function failuresWithSecondGrant(one: ConformanceCase, nth: number): Promi
 
 it('with a lagging node, a case fails if any one of its refusals becomes a second grant', async () => {
   const caught = new Set<string>()
-  for (const one of ownConformance) {
+  for (const one of extendedConformance) {
     for (let nth = 1; ; nth++) {
       const failed = await failuresWithSecondGrant(one, nth)
       if (failed === undefined) break

@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../../src/index.js'
 import { checkConformance, conformance } from '../../../../src/testing/index.js'
-import { createVirtualQuorum, NODE_TIMEOUT_MS } from '../world.js'
+import { createVirtualQuorum, NODE_TIMEOUT_MS } from '../virtual-quorum.js'
 
 const LATE_MS = 20
 
@@ -10,7 +10,7 @@ it('a refused claim whose vote was undone on a lagging node has ended, and the h
   const { client, clock, holders } = createVirtualQuorum(3)
   const one = client()
   one.connections[0]?.next('acquire', { delayBeforeMs: LATE_MS })
-  await one.granted('b')
+  await one.acquireOrThrow('b')
   expect(await one.acquire('a')).toMatchObject({ because: 'held', holder: 'holder of b' })
   expect(await one.acquire('a')).toMatchObject({ because: 'ended', holder: '' })
   await clock.advance(LATE_MS)
@@ -21,7 +21,7 @@ it('a waiting client whose claim has ended on a lagging node gets the key with a
   const { client, clock } = createVirtualQuorum(3)
   const [holder, waiter] = [client(), client()]
   holder.connections[0]?.next('acquire', { delayBeforeMs: LATE_MS })
-  await holder.granted('b')
+  await holder.acquireOrThrow('b')
   const waiting = createLeases({ store: waiter.store, clock }).acquire('k')
   await clock.advance(2 * LATE_MS)
   await holder.release('b')
@@ -59,9 +59,9 @@ it('the conformance suite rejects a quorum that ends every refused claim', async
 /** Claim a holds the key on three nodes. Node 0 has granted it late, with a higher token than the majority. */
 async function withHigherToken() {
   const { client, servers } = createVirtualQuorum(3)
-  const { token } = await client().granted('a')
+  const { token } = await client().acquireOrThrow('a')
   const reader = client()
-  await servers[0]?.connect().acquire(reader.request('a', { tokenFloor: token + 5 }))
+  await servers[0]?.connect().acquire(reader.makeAcquireRequest('a', { tokenFloor: token + 5 }))
   return { reader, token }
 }
 
@@ -77,7 +77,7 @@ it.each(['inspect', 'revoke'] as const)(
 it('inspect does not show a lease as revoked if a late revocation has reached only one node', async () => {
   const { client, servers } = createVirtualQuorum(3)
   const one = client()
-  await one.granted('a')
+  await one.acquireOrThrow('a')
   await servers[0]?.connect().revoke('k')
   one.connections[2]?.always('inspect', { delayAfterMs: LATE_MS })
   expect((await one.advanceUntilSettled(one.store.inspect('k'))).answer).toMatchObject({ claim: 'a', revoked: false })

@@ -11,11 +11,11 @@ import {
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { RedisCluster, RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
-import { clientKind } from '../../redis/clients.js'
-import { grantedBriefly, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
-import { claimsOf, granted, PATIENT, Quorums } from '../harness.js'
+import { getClientKind } from '../../redis/clients.js'
+import { acquireShortLease, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
+import { acquireOrThrow, LONG_TIMEOUTS, QuorumFixture, readClaims } from '../harness.js'
 
-const quorums = Quorums.forSuite(5)
+const quorums = QuorumFixture.forSuite(5)
 const failure = <T>(asked: Promise<T>) =>
   asked.then(
     (answer) => answer as unknown,
@@ -59,8 +59,8 @@ describe('nodes that are one server', () => {
   it('a Cluster that is listed twice is refused, with one client or two', async () => {
     const cluster = await RedisCluster.start()
     const [one, two] = [
-      await clientKind('ioredis 6').cluster(cluster),
-      await clientKind('node-redis 6').cluster(cluster),
+      await getClientKind('ioredis 6').cluster(cluster),
+      await getClientKind('node-redis 6').cluster(cluster),
     ]
     const [alone = 0] = quorums.masters.ports
     const client = new Redis({ port: alone })
@@ -77,7 +77,7 @@ describe('nodes that are one server', () => {
     const nodes = () => clients.map((client, i) => redisStore(client, { prefix: `of ${i}:` }))
     const open = () => quorumStore(nodes(), { nodeTimeoutMs: 10_000 })
     const key = uniqueName()
-    const token = await granted(open(), key, 'a')
+    const token = await acquireOrThrow(open(), key, 'a')
     expect(await open().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
     expect(await open().release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
     for (const client of clients) client.disconnect()
@@ -86,11 +86,11 @@ describe('nodes that are one server', () => {
 
 describe('with one node of five hung', () => {
   it('a release wakes a waiter that never polls', async () => {
-    const [one, two] = [await quorums.reach(), await quorums.reach()]
+    const [one, two] = [await quorums.connect(), await quorums.connect()]
     const key = uniqueName()
-    const token = await granted(one.store, key, 'a')
+    const token = await acquireOrThrow(one.store, key, 'a')
     await waitUntil('the lease on all nodes', async () =>
-      (await claimsOf(one.nodes, key)).every((claim) => claim === 'a'),
+      (await readClaims(one.nodes, key)).every((claim) => claim === 'a'),
     )
     // Counts the wake-ups that the quorum has taken from each node. The first one only confirms the subscription.
     const taken = two.nodes.map(() => 0)
@@ -115,10 +115,10 @@ describe('with one node of five hung', () => {
   })
 
   it('renewals that race with releases report no loss, and leave no lease behind', async () => {
-    const { store, proxies, nodes } = await quorums.reach()
+    const { store, proxies, nodes } = await quorums.connect()
     const events: LeaseEvent[] = []
     const leases = createLeases({
-      ...PATIENT,
+      ...LONG_TIMEOUTS,
       store,
       onEvent: (event) => void events.push(event),
     })
@@ -135,15 +135,15 @@ describe('with one node of five hung', () => {
     }
     expect(events.filter(({ type }) => type === 'lost')).toEqual([])
     for (const proxy of proxies) proxy.heal()
-    await waitUntil('nothing kept', async () => (await claimsOf(nodes, key)).every((claim) => claim === undefined))
+    await waitUntil('nothing kept', async () => (await readClaims(nodes, key)).every((claim) => claim === undefined))
     await leases.close()
   })
 })
 
 describe('of five masters', () => {
   it('a lease survives broken connections to a majority, and is renewed afterwards', async () => {
-    const { store, proxies } = await quorums.reach()
-    const leases = createLeases({ ...PATIENT, store, renewEveryMs: 400 })
+    const { store, proxies } = await quorums.connect()
+    const leases = createLeases({ ...LONG_TIMEOUTS, store, renewEveryMs: 400 })
     const lease = await leases.acquire(uniqueName())
     for (let round = 0; round < 3; round++) {
       for (const proxy of proxies.slice(round, round + 3)) proxy.cut()
@@ -161,10 +161,10 @@ describe('of five masters', () => {
   })
 
   it('a former holder cannot renew, release or shorten the next lease', async () => {
-    const [one, two] = [await quorums.reach(), await quorums.reach()]
-    const { key, token: first } = await grantedBriefly(one.store, 'a', 1_000)
+    const [one, two] = [await quorums.connect(), await quorums.connect()]
+    const { key, token: first } = await acquireShortLease(one.store, 'a', 1_000)
     const second = await waitUntil('the next grant', () =>
-      granted(two.store, key, uniqueName('b')).catch(() => undefined),
+      acquireOrThrow(two.store, key, uniqueName('b')).catch(() => undefined),
     )
     expect(second).toBeGreaterThan(first)
     const before = await two.store.inspect(key)
@@ -175,8 +175,8 @@ describe('of five masters', () => {
     expect(renewal).toMatchObject({ is: 'lost', reason: expect.stringMatching(/^(taken|released|expired)$/) })
     expect(await two.store.inspect(key)).toMatchObject({ claim: before?.claim, token: second, state: 'held' })
     expect((await two.store.inspect(key))?.remainingMs).toBeLessThanOrEqual(HOUR_MS) // not the two hours of the renewal
-    const { key: expired, token } = await grantedBriefly(one.store, 'a', 1_000)
-    await waitUntil('the expiry', async () => (await claimsOf(one.nodes, expired)).every((claim) => !claim))
+    const { key: expired, token } = await acquireShortLease(one.store, 'a', 1_000)
+    await waitUntil('the expiry', async () => (await readClaims(one.nodes, expired)).every((claim) => !claim))
     expect(await one.store.release(makeGrant(expired, 'a', token))).toEqual({ is: 'lost', reason: 'expired' })
   })
 })
@@ -190,7 +190,7 @@ describe('permanent errors', () => {
         const user = uniqueName('user')
         const missing = index < count ? [right] : []
         await redisCli(port, 'acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', ...missing)
-        return clientKind('ioredis 6').standalone(port, { username: user, password: 'pw' })
+        return getClientKind('ioredis 6').standalone(port, { username: user, password: 'pw' })
       }),
     )
     const store = quorumStore(
@@ -207,7 +207,7 @@ describe('permanent errors', () => {
       permanent: true,
       message: expect.stringContaining('the ACL needs'),
     })
-    const leases = createLeases({ ...PATIENT, store, closeStore: true })
+    const leases = createLeases({ ...LONG_TIMEOUTS, store, closeStore: true })
     const asked = leases.acquire(uniqueName(), { waitMs: Number.POSITIVE_INFINITY })
     await expect(asked).rejects.toMatchObject({ permanent: true })
     await leases.close()
@@ -217,12 +217,12 @@ describe('permanent errors', () => {
   it('an error is not permanent when only a minority lacks a right', async () => {
     const { store, close } = await withoutRight(1, '-evalsha')
     const key = uniqueName()
-    await granted(store, key, 'a')
+    await acquireOrThrow(store, key, 'a')
     const port = quorums.masters.ports[2] ?? 0
     await redisCli(port, 'config', 'set', 'min-replicas-to-write', '1')
     await expect(store.acquire(makeAcquireRequest(uniqueName(), 'b'))).rejects.toMatchObject({ permanent: false })
     await redisCli(port, 'config', 'set', 'min-replicas-to-write', '0')
-    await granted(store, uniqueName(), 'c')
+    await acquireOrThrow(store, uniqueName(), 'c')
     await close()
   })
 })

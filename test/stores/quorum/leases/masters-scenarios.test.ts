@@ -5,9 +5,9 @@ import type { Granted, LeaseStore, Refused } from '../../../../src/protocol/cont
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { realSleep, waitUntil } from '../../../servers/redis.js'
 import { HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
-import { claimsOf, granted, Quorums, type Reach } from '../harness.js'
-import type { MakeQuorum } from '../world.js'
-import { good, naive, naiveQuorum } from './naive.js'
+import { acquireOrThrow, type QuorumConnection, QuorumFixture, readClaims } from '../harness.js'
+import type { QuorumFactory } from '../virtual-quorum.js'
+import { createNaiveQuorumFactory, KNOWN_FLAWS, NO_FLAWS } from './naive.js'
 
 vi.setConfig({ maxConcurrency: 20 })
 
@@ -16,23 +16,23 @@ const ask = (store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Pr
   store.acquire(makeAcquireRequest(key, claim, { ttlMs })).catch((error: Error) => error)
 const isGranted = (answer: Answer) => !(answer instanceof Error) && answer.is === 'granted'
 
-const quorums = Quorums.forSuite(5)
-const reach = async (make: MakeQuorum, nodeTimeoutMs: number, nodes = 5): Promise<Reach> => {
-  const made = await quorums.reach({ nodeTimeoutMs }, quorums.masters.ports.slice(0, nodes), make)
+const quorums = QuorumFixture.forSuite(5)
+const reach = async (make: QuorumFactory, nodeTimeoutMs: number, nodes = 5): Promise<QuorumConnection> => {
+  const made = await quorums.connect({ nodeTimeoutMs }, quorums.masters.ports.slice(0, nodes), make)
   for (const node of made.nodes) await node.inspect('warm-up')
   await ask(made.store, uniqueName('warm-up'), 'warm-up')
   return made
 }
-const cut = ({ proxies }: Reach, ...indexes: number[]) => {
+const cut = ({ proxies }: QuorumConnection, ...indexes: number[]) => {
   for (const index of indexes) proxies[index]?.hang()
 }
 
 interface Scenario {
   readonly title: string
-  readonly flaw: keyof typeof naive
+  readonly flaw: keyof typeof KNOWN_FLAWS
   /** Whether it restarts masters. The other scenarios only disturb their own proxies, and run side by side. */
   readonly restarts?: boolean
-  run(make: MakeQuorum): Promise<void>
+  run(make: QuorumFactory): Promise<void>
 }
 
 const scenarios: Scenario[] = [
@@ -73,7 +73,7 @@ const scenarios: Scenario[] = [
       expect(isGranted(await ask(holder.store, key, 'holder'))).toBe(true)
       for (const index of [0, 1, 2]) other.proxies[index]?.slow(100, 'toClient') // the votes of 3 and 4 come first
       expect(await ask(other.store, key, 'other')).toMatchObject({ is: 'held' })
-      await waitUntil('nothing of it', async () => !(await claimsOf(other.nodes, key)).includes('other'), 10_000)
+      await waitUntil('nothing of it', async () => !(await readClaims(other.nodes, key)).includes('other'), 10_000)
     },
   },
   {
@@ -86,13 +86,13 @@ const scenarios: Scenario[] = [
       await one.nodes[0]?.acquire(makeAcquireRequest(key, 'x', { tokenFloor: far }))
       await one.nodes[0]?.withdraw(key, 'x')
       one.proxies[2]?.hang()
-      const first = await granted(one.store, key, 'a')
+      const first = await acquireOrThrow(one.store, key, 'a')
       expect(first).toBeGreaterThan(far)
       await one.store.release(makeGrant(key, 'a', first))
       const two = await reach(make, 10_000, 3)
       two.proxies[0]?.hang()
       await waitUntil('the release', async () => (await two.nodes[1]?.inspect(key))?.state === 'free')
-      expect(await granted(two.store, key, 'b')).toBeGreaterThan(first)
+      expect(await acquireOrThrow(two.store, key, 'b')).toBeGreaterThan(first)
     },
   },
   {
@@ -122,9 +122,9 @@ const scenarios: Scenario[] = [
     async run(make) {
       const one = await reach(make, 10_000)
       const key = uniqueName()
-      await granted(one.store, key, 'a')
+      await acquireOrThrow(one.store, key, 'a')
       await waitUntil('the grant everywhere', async () =>
-        (await claimsOf(one.nodes, key)).every((claim) => claim === 'a'),
+        (await readClaims(one.nodes, key)).every((claim) => claim === 'a'),
       )
       for (const index of [0, 1, 2]) {
         await quorums.masters.at(index).kill()
@@ -136,7 +136,7 @@ const scenarios: Scenario[] = [
       })
       expect(outcome).toMatchObject({ is: 'lost' })
       await realSleep(100) // time for any healing in the background
-      expect(await claimsOf(one.nodes.slice(0, 3), key)).toEqual([undefined, undefined, undefined])
+      expect(await readClaims(one.nodes.slice(0, 3), key)).toEqual([undefined, undefined, undefined])
     },
   },
 ]
@@ -146,10 +146,10 @@ for (const { title, flaw, restarts = false, run } of scenarios) {
 
   it(`on real masters, ${title}`, options, () => run(quorumStore))
 
-  it(`a naive quorum passes without a flaw: ${title}`, options, () => run(naiveQuorum(good)))
+  it(`a naive quorum passes without a flaw: ${title}`, options, () => run(createNaiveQuorumFactory(NO_FLAWS)))
 
   it(`a naive quorum fails with the matching flaw: ${title}`, options, async ({ expect }) => {
-    await expect(run(naiveQuorum({ ...good, ...naive[flaw] }))).rejects.toThrow()
+    await expect(run(createNaiveQuorumFactory({ ...NO_FLAWS, ...KNOWN_FLAWS[flaw] }))).rejects.toThrow()
   })
 }
 
@@ -186,7 +186,7 @@ describe('clients that ask at the same moment', () => {
     expect(winners).toHaveLength(1)
     const [winner] = winners
     await waitUntil('one claim at a majority', async () => {
-      const claims = await claimsOf(rivals[0]?.nodes ?? [], key)
+      const claims = await readClaims(rivals[0]?.nodes ?? [], key)
       return claims.every((claim) => claim === undefined || claim === winner)
     })
   })

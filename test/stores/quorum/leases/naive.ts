@@ -21,7 +21,7 @@ export interface Flaws {
   readonly healsAlways: boolean
 }
 
-export const good: Flaws = {
+export const NO_FLAWS: Flaws = {
   enough: (nodes) => Math.floor(nodes / 2) + 1,
   withdraws: true,
   writesBack: true,
@@ -30,7 +30,7 @@ export const good: Flaws = {
   healsAlways: false,
 }
 
-export const naive = {
+export const KNOWN_FLAWS = {
   'counts over the servers that answer': { enough: (_: number, answered: number) => Math.floor(answered / 2) + 1 },
   'a majority is half': { enough: (nodes: number) => Math.ceil(nodes / 2) },
   'withdraws nothing': { withdraws: false },
@@ -41,7 +41,7 @@ export const naive = {
 } satisfies Record<string, Partial<Flaws>>
 
 /** A quorum with these flaws. It has only the operations that the scenarios use. */
-export const naiveQuorum =
+export const createNaiveQuorumFactory =
   (flaws: Flaws) =>
   (stores: readonly LeaseStore[], { clock = systemClock, nodeTimeoutMs = 100 }: QuorumStoreOptions): LeaseStore => {
     const n = stores.length

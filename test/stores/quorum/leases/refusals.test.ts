@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { type Fault, seededRandom } from '../../../../src/testing/index.js'
-import { createVirtualQuorum, NODE_TIMEOUT_MS } from '../world.js'
+import { createVirtualQuorum, NODE_TIMEOUT_MS } from '../virtual-quorum.js'
 
 const LATE_MS = 80
 const CALL_TIMEOUT_MS = 2_000
@@ -38,7 +38,7 @@ it.each([[[0, 0, 1, 1]], [[0, 1, 2]], [[0, 0, 1, 1, 2]]])(
       const one = client()
       for (const [index, node] of one.connections.entries())
         if (nearest[index] !== i) node.always('acquire', { delayBeforeMs: 60 })
-      return one.store.acquire(one.request(`c${i}`))
+      return one.store.acquire(one.makeAcquireRequest(`c${i}`))
     })
     const answers = await clock.advanceUntil(Promise.all(asked))
     const winners = answers.flatMap(({ is }, i) => (is === 'granted' ? [`c${i}`] : []))
@@ -53,7 +53,7 @@ async function blocked(votes: readonly string[]) {
   const one = client()
   for (const [index, vote] of votes.entries()) {
     if (vote === 'hung') one.hangConnections(index)
-    else if (vote !== 'free') await servers[index]?.connect().acquire(one.request(vote))
+    else if (vote !== 'free') await servers[index]?.connect().acquire(one.makeAcquireRequest(vote))
   }
   await clock.advance(10)
   return { one, holders, leases: createLeases({ ...options, store: one.store, clock }) }

@@ -1,7 +1,7 @@
 // Runs the scenarios with the real quorum, and with naive ones that must each fail some of them.
 import { describe, expect, it } from 'vitest'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
-import { good, naive, naiveQuorum } from './naive.js'
+import { createNaiveQuorumFactory, KNOWN_FLAWS, NO_FLAWS } from './naive.js'
 import { type Scenario, scenarios } from './scenarios.js'
 
 const all: [string, Scenario][] = Object.entries(scenarios)
@@ -12,10 +12,10 @@ describe('a quorum', () => {
 
 describe('naive quorums', async () => {
   const failures = new Map<string, string[]>()
-  for (const [name, flaws] of [['good', {}] as const, ...Object.entries(naive)]) {
+  for (const [name, flaws] of [['good', {}] as const, ...Object.entries(KNOWN_FLAWS)]) {
     const failed: string[] = []
     for (const [id, scenario] of all)
-      await scenario.run(naiveQuorum({ ...good, ...flaws })).catch(() => failed.push(id))
+      await scenario.run(createNaiveQuorumFactory({ ...NO_FLAWS, ...flaws })).catch(() => failed.push(id))
     failures.set(name, failed)
   }
 

@@ -4,15 +4,15 @@ import {
   createVirtualQuorum,
   expectStoreError,
   isGranted,
-  type MakeQuorum,
   NODE_TIMEOUT_MS,
+  type QuorumFactory,
+  readToken,
   TTL_MS,
-  tokenAt,
-} from '../world.js'
+} from '../virtual-quorum.js'
 
 export interface Scenario {
   readonly title: string
-  run(make: MakeQuorum): Promise<void>
+  run(make: QuorumFactory): Promise<void>
 }
 
 export const scenarios = {
@@ -81,13 +81,13 @@ export const scenarios = {
       const one = client()
       const two = client()
       two.hangConnections(0, 1)
-      await two.granted('b') // on 2, 3 and 4
+      await two.acquireOrThrow('b') // on 2, 3 and 4
       one.hangConnections(1)
       one.connections[0]?.always('acquire', { delayAfterMs: 1 })
       const refused = await one.acquire('a')
       expect(refused).toMatchObject({ is: 'held', holder: 'holder of b' })
       await clock.advance(10 * NODE_TIMEOUT_MS)
-      one.heal(1)
+      one.healConnections(1)
       await clock.advance(10_000 - 11 * NODE_TIMEOUT_MS)
       expect(await servers[0]?.holder()).toBeUndefined()
       expect(await servers[1]?.holder()).toBeUndefined()
@@ -105,7 +105,7 @@ export const scenarios = {
           if (node !== index) to.next('acquire', { delayBeforeMs: 5, delayAfterMs: 5 })
         return one
       })
-      const asked = rivals.map((one, i) => one.store.acquire(one.request(`c${i}`)))
+      const asked = rivals.map((one, i) => one.store.acquire(one.makeAcquireRequest(`c${i}`)))
       const answers = await clock.advanceUntil(
         Promise.all(asked.map((answer) => answer.catch((error) => error))),
         1_000,
@@ -123,7 +123,7 @@ export const scenarios = {
           if (node !== index && node !== index + 1) to.next('acquire', { delayBeforeMs: 5, delayAfterMs: 5 })
         return one
       })
-      const asked = rivals.map((one, i) => one.store.acquire(one.request(`c${i}`)))
+      const asked = rivals.map((one, i) => one.store.acquire(one.makeAcquireRequest(`c${i}`)))
       const answers = await clock.advanceUntil(
         Promise.all(asked.map((answer) => answer.catch((error) => error))),
         1_000,
@@ -137,19 +137,19 @@ export const scenarios = {
       const { client, servers } = createVirtualQuorum(3, make)
       const one = client()
       const far = 2 ** 52
-      await servers[0]?.connect().acquire(one.request('x', { tokenFloor: far }))
+      await servers[0]?.connect().acquire(one.makeAcquireRequest('x', { tokenFloor: far }))
       await servers[0]?.connect().withdraw('k', 'x')
       // Node 0 has seen a greater token than the others: a is granted by 0 and 1.
       one.hangConnections(2)
-      const first = await one.granted('a')
+      const first = await one.acquireOrThrow('a')
       expect(first.token).toBeGreaterThan(far)
-      expect(await tokenAt(servers[0])).toBe(first.token)
-      expect(await tokenAt(servers[1])).toBe(first.token)
+      expect(await readToken(servers[0])).toBe(first.token)
+      expect(await readToken(servers[1])).toBe(first.token)
       await one.release('a')
-      one.heal(2)
+      one.healConnections(2)
       const two = client()
       two.hangConnections(0)
-      expect((await two.granted('b')).token).toBeGreaterThan(first.token)
+      expect((await two.acquireOrThrow('b')).token).toBeGreaterThan(first.token)
     },
   },
   'hung node': {
@@ -158,11 +158,11 @@ export const scenarios = {
       const { client } = createVirtualQuorum(3, make)
       const one = client()
       one.hangConnections(1)
-      expect(await one.advanceUntilSettled(one.store.acquire(one.request('a')))).toMatchObject({
+      expect(await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest('a')))).toMatchObject({
         answer: { is: 'granted' },
         tookMs: 0,
       })
-      expect(await one.advanceUntilSettled(one.store.acquire(one.request('b')))).toMatchObject({
+      expect(await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest('b')))).toMatchObject({
         answer: { is: 'held' },
         tookMs: 0,
       })
@@ -177,13 +177,13 @@ export const scenarios = {
     async run(make) {
       const { client, servers, clock, holders } = createVirtualQuorum(3, make)
       const one = client()
-      const first = await one.granted('a')
+      const first = await one.acquireOrThrow('a')
       servers[0]?.restartEmpty()
       servers[1]?.restartEmpty()
-      expect(await one.renewed('a')).toBe('lost: expired')
+      expect(await one.renew('a')).toBe('lost: expired')
       await clock.advance(10 * NODE_TIMEOUT_MS)
       expect(await holders()).toEqual([undefined, undefined, undefined])
-      expect((await client().granted('b')).token).toBeGreaterThan(first.token)
+      expect((await client().acquireOrThrow('b')).token).toBeGreaterThan(first.token)
     },
   },
 } satisfies Record<string, Scenario>

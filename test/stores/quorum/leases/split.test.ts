@@ -4,8 +4,8 @@ import { describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
-import { createVirtualQuorum, type MakeQuorum } from '../world.js'
-import { good, naiveQuorum } from './naive.js'
+import { createVirtualQuorum, type QuorumFactory } from '../virtual-quorum.js'
+import { createNaiveQuorumFactory, NO_FLAWS } from './naive.js'
 
 const WORK_MS = 100
 
@@ -19,7 +19,7 @@ interface Split {
 }
 
 /** When each client was granted, in ms since the start, and the greatest number of concurrent holders. */
-async function contend({ nodes, near, fartherMs, seed }: Split, make: MakeQuorum = quorumStore) {
+async function contend({ nodes, near, fartherMs, seed }: Split, make: QuorumFactory = quorumStore) {
   const { clock, client } = createVirtualQuorum(nodes, make, { nodeTimeoutMs: 1_000 })
   const startMs = clock.monoMs()
   const grantedMs: number[] = []
@@ -51,7 +51,7 @@ const halves = [
 ] as const
 
 /** Runs every seed. Gives the latest instant at which the last of the rivals got in. */
-async function slowest(split: Omit<Split, 'seed'>, make?: MakeQuorum): Promise<number> {
+async function slowest(split: Omit<Split, 'seed'>, make?: QuorumFactory): Promise<number> {
   let latestMs = 0
   for (const seed of seeds) {
     const { grantedMs, most } = await contend({ ...split, seed }, make)
@@ -76,7 +76,7 @@ describe('an even split of four nodes', () => {
 
   it('without a tie-break, random retries take seconds', async () => {
     const split = { nodes: 4, near: halves, fartherMs: [100, 100] }
-    expect(await slowest(split, naiveQuorum(good))).toBeGreaterThan(5_000)
+    expect(await slowest(split, createNaiveQuorumFactory(NO_FLAWS))).toBeGreaterThan(5_000)
   })
 })
 

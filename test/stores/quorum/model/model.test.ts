@@ -2,7 +2,7 @@
 // the rule.
 import { describe, expect, it } from 'vitest'
 import { explore } from '../../../protocol/model/explorer.js'
-import { quorumModel } from './model.js'
+import { createQuorumModel } from './model.js'
 import { GUARDS, type Guard, type Rule, type Scope } from './state.js'
 
 const two: Scope = { nodes: 3, ttl: 2, clients: [{ asks: 1 }, { asks: 1 }] }
@@ -94,20 +94,20 @@ const breaks: [Guard | string, Scope, Guard[], Rule][] = [
 
 describe('a quorum in small scope', () => {
   it.each(holds.filter(isInThisRun))('holds: %s', (name, scope, allowed = []) => {
-    const { states, steps, depth, broken } = explore(quorumModel(scope))
+    const { states, steps, depth, broken } = explore(createQuorumModel(scope))
     console.log(`${name}: ${states} states, ${steps} steps, ${depth} deep`)
     expect([...broken].filter(([rule]) => !allowed.includes(rule as Rule))).toEqual([])
   })
 
   it('after two nodes have lost their data, a lease that was reported lost is not revived', () => {
-    const { states, broken } = explore(quorumModel(twoLosses, ['waitsAfterLoss']))
+    const { states, broken } = explore(createQuorumModel(twoLosses, ['waitsAfterLoss']))
     console.log(`two losses: ${states} states`)
     expect(broken.get('revived')).toBeUndefined()
     expect(broken.has('two holders')).toBe(true) // no quorum can prevent this
   })
 
   it.each(breaks.filter(isInThisRun))('breaks without: %s', (_, scope, off, rule) => {
-    const { broken } = explore(quorumModel(scope, off), { until: [rule] })
+    const { broken } = explore(createQuorumModel(scope, off), { until: [rule] })
     expect([...broken.keys()]).toContain(rule)
   })
 

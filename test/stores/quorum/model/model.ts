@@ -15,8 +15,15 @@ import {
   winsSplitVote,
 } from '../../../../src/stores/quorum/leases/vote.js'
 import type { Model } from '../../../protocol/model/explorer.js'
-import { NOW, plain, rules, textOf, tick, unknown } from '../../../protocol/model/key-store.js'
-import type { Answer, Client, Column, Guard, Message, Rule, Scope, State } from './state.js'
+import {
+  EMPTY_KEY_STATE,
+  NOW,
+  normalizeKeyState,
+  rules,
+  serializeKeyState,
+  tick,
+} from '../../../protocol/model/key-store.js'
+import type { Answer, Client, Guard, Message, NodeState, Rule, Scope, State } from './state.js'
 
 const NOTHING: RenewOutcome | undefined = undefined
 /** A release that is sent only when nothing of its claim is on its way to the node any more. */
@@ -33,7 +40,7 @@ const voteText = (vote: Vote): string =>
       ? `h${vote.held.because[0]}${vote.held.token}${vote.held.holder}`
       : vote.is
 
-export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<State> {
+export function createQuorumModel(scope: Scope, off: readonly Guard[] = []): Model<State> {
   const on = (guard: Guard) => !off.includes(guard)
   const majority = scope.majority ?? majorityOf(scope.nodes)
   const { ttl } = scope
@@ -49,19 +56,19 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     const renewal = outcome === undefined ? '' : outcome.is === 'lost' ? outcome.reason : outcome.is
     return { ...part, text: `${kind[0]}${kind[1]}${client}${claim}${n}.${floor}${said}${renewal}` }
   }
-  const put = (column: Column, ...more: Message[]): Column => ({
+  const put = (column: NodeState, ...more: Message[]): NodeState => ({
     ...column,
     messages: [...column.messages, ...more].sort((a, b) => (a.text < b.text ? -1 : 1)),
   })
-  const setVote = (column: Column, client: number, vote: Vote): Column => ({
+  const setVote = (column: NodeState, client: number, vote: Vote): NodeState => ({
     ...column,
     votes: column.votes.map((old, c) => (c === client ? vote : old)),
   })
-  const setStray = (column: Column, client: number, stray: boolean): Column => ({
+  const setStray = (column: NodeState, client: number, stray: boolean): NodeState => ({
     ...column,
     stray: column.stray.map((old, c) => (c === client ? stray : old)),
   })
-  const mapColumns = (state: State, fn: (column: Column) => Column): State => ({
+  const mapColumns = (state: State, fn: (column: NodeState) => NodeState): State => ({
     ...state,
     columns: state.columns.map(fn),
   })
@@ -81,19 +88,19 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     texts.set(part, id)
     return id
   }
-  const columnId = (column: Column) =>
+  const columnId = (column: NodeState) =>
     idOf(
       column,
       ({ node, silent, messages, votes, renewals, stray }) =>
-        `${textOf(node)}|${silent}|${stray.map(Number).join('')}|${messages.map(({ text }) => text).join(',')}|${votes.map(voteText).join(',')}|` +
+        `${serializeKeyState(node)}|${silent}|${stray.map(Number).join('')}|${messages.map(({ text }) => text).join(',')}|${votes.map(voteText).join(',')}|` +
         renewals.map((vote) => (vote === undefined ? '' : vote.is === 'lost' ? vote.reason : vote.is)).join(','),
     )
   const clientId = (client: Client) => idOf(client, (one) => Object.values(one).join(','))
-  const isEnding = (column: Column, claim: string) =>
+  const isEnding = (column: NodeState, claim: string) =>
     column.messages.some(
       ({ kind, claim: of, n }) => of === claim && (kind === 'withdraw' || (kind === 'release' && n === TAKEN_BACK)),
     )
-  const isOpen = (column: Column, claim: string) =>
+  const isOpen = (column: NodeState, claim: string) =>
     column.messages.some(
       ({ kind, claim: of }) =>
         of === claim && (kind === 'acquire' || kind === 'answer' || kind === 'heal' || kind === 'healed'),
@@ -143,7 +150,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
   }
 
   /** A node applies a message. */
-  function arrive(column: Column, one: Message): Column {
+  function arrive(column: NodeState, one: Message): NodeState {
     const rest = { ...column, messages: column.messages.filter((other) => other !== one) }
     const { claim, client, n } = one
     if (one.kind === 'acquire' || one.kind === 'heal') {
@@ -158,14 +165,17 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
             ? { is: 'silent' }
             : { is: 'granted', token: answer.token }
       const kind = one.kind === 'heal' ? 'healed' : 'answer'
-      return put({ ...rest, node: plain(state) }, message({ kind, client, claim, n, floor: 0, answer: said }))
+      return put(
+        { ...rest, node: normalizeKeyState(state) },
+        message({ kind, client, claim, n, floor: 0, answer: said }),
+      )
     }
     if (one.kind === 'renew') {
       const { state, answer: said } = protocol.renew(column.node, { claim, ttlMs: ttl }, NOW)
       const silent = column.silent > 0 && said.is === 'renewed' && on('silentInRenewals')
       const answer: RenewOutcome = silent ? { is: 'unknown', cause: '' } : said
       return put(
-        { ...rest, node: plain(state) },
+        { ...rest, node: normalizeKeyState(state) },
         message({ kind: 'renewed', client, claim, n, floor: 0, outcome: answer }),
       )
     }
@@ -173,20 +183,21 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
   }
 
   /** A node applies a release or withdrawal. */
-  function end(column: Column, { kind, claim }: Pick<Message, 'kind' | 'claim'>): Column {
-    if (kind === 'release') return { ...column, node: plain(protocol.release(column.node, claim, NOW).state) }
+  function end(column: NodeState, { kind, claim }: Pick<Message, 'kind' | 'claim'>): NodeState {
+    if (kind === 'release')
+      return { ...column, node: normalizeKeyState(protocol.release(column.node, claim, NOW).state) }
     const { state } = protocol.withdraw(column.node, claim, NOW, rules)
-    return { ...column, node: plain(on('remembersEnded') ? state : { ...state, ended: [], lastEnded: '' }) }
+    return { ...column, node: normalizeKeyState(on('remembersEnded') ? state : { ...state, ended: [], lastEnded: '' }) }
   }
 
-  const endOn = (column: Column, client: number, claim: string, kind: 'release' | 'withdraw'): Column =>
+  const endOn = (column: NodeState, client: number, claim: string, kind: 'release' | 'withdraw'): NodeState =>
     scope.lateEnds === true
       ? put(column, message({ kind, client, claim, n: 0, floor: 0 }))
       : end(column, { kind, claim })
-  const withdrawOn = (column: Column, c: number, claim: string): Column =>
+  const withdrawOn = (column: NodeState, c: number, claim: string): NodeState =>
     isEnding(column, claim) || !on('withdraws') ? column : endOn(column, c, claim, 'withdraw')
   /** Ends a claim that was not granted. A received vote is released, unless an acquire of the claim is in flight. */
-  const takeBackOn = (column: Column, c: number, claim: string, vote = column.votes[c]): Column => {
+  const takeBackOn = (column: NodeState, c: number, claim: string, vote = column.votes[c]): NodeState => {
     const isSettled = !isOpen(column, claim) || !on('withdrawsInFlight')
     if (vote?.is === 'held' && isSettled && column.stray[c] !== true) return column
     if (vote?.is !== 'granted' || !isSettled || !on('withdraws')) return withdrawOn(column, c, claim)
@@ -194,7 +205,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     if (scope.lateEnds !== true) return end(column, { kind: 'release', claim })
     return put(column, message({ kind: 'release', client: c, claim, n: TAKEN_BACK, floor: 0 }))
   }
-  const forget = (column: Column, c: number): Column => ({
+  const forget = (column: NodeState, c: number): NodeState => ({
     ...setVote(column, c, PENDING),
     renewals: column.renewals.map((old, i) => (i === c ? NOTHING : old)),
   })
@@ -266,7 +277,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     }
     if (decision.refused && (!votes.some((vote) => vote.is === 'granted') || isHeldByAnother(votes, majority))) {
       const isVote = (is?: Vote['is']) => is === 'failed' || (is === 'granted' && on('undoesVotes'))
-      const back = (column: Column) =>
+      const back = (column: NodeState) =>
         isVote(column.votes[c]?.is) || (column.stray[c] === true && on('undoesStrayVotes'))
       return setClient(
         mapColumns(state, (column) =>
@@ -283,7 +294,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
   function hear(state: State, index: number, one: Message, broken: (rule: Rule, why: string) => void): State {
     const { client: c, claim, n } = one
     const client = state.clients[c] as Client
-    const change = (fn: (column: Column) => Column): State => ({
+    const change = (fn: (column: NodeState) => NodeState): State => ({
       ...state,
       columns: state.columns.map((column, i) =>
         i === index ? fn({ ...column, messages: column.messages.filter((other) => other !== one) }) : column,
@@ -311,7 +322,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     }
     if (!mine || client.is !== 'held' || client.n !== n || one.outcome === undefined) return change((column) => column)
     const { outcome } = one
-    const heal = (column: Column): Column => {
+    const heal = (column: NodeState): NodeState => {
       const vote = column.renewals[c]
       if (vote?.is !== 'lost' || vote.reason !== 'expired' || isEnding(column, claim)) return column
       const healing = message({ kind: 'heal', client: c, claim, n: 0, floor: client.token })
@@ -348,7 +359,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
   return {
     start: {
       columns: Array.from({ length: scope.nodes }, (_, i) => ({
-        node: { ...unknown, token: scope.tokens?.[i] ?? 0 },
+        node: { ...EMPTY_KEY_STATE, token: scope.tokens?.[i] ?? 0 },
         silent: 0,
         messages: [],
         votes: scope.clients.map(() => PENDING),
@@ -431,8 +442,8 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
           } else if (scope.lateReplies === true)
             to(`client hears ${one.text} of node ${index}`, hear(state, index, one, broken))
         }
-        if (state.losses > 0 && column.node !== unknown) {
-          const empty = { ...column, node: unknown, silent: on('waitsAfterLoss') ? ttl : 0 }
+        if (state.losses > 0 && column.node !== EMPTY_KEY_STATE) {
+          const empty = { ...column, node: EMPTY_KEY_STATE, silent: on('waitsAfterLoss') ? ttl : 0 }
           const columns = state.columns.map((other, i) => (i === index ? empty : other))
           to(`node ${index} loses its data`, { ...state, columns, losses: state.losses - 1 })
         }
@@ -463,7 +474,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
         if (client.is === 'asking' && scope.patient !== true) to(`${name} gives up`, giveUp(state, c))
         if (client.is === 'held' && !waits) {
           const { claim } = client
-          const free = (column: Column, waits: boolean): Column => {
+          const free = (column: NodeState, waits: boolean): NodeState => {
             if (!isOpen(column, claim) || !on('releaseWaitsForAcquire')) return endOn(column, c, claim, 'release')
             if (!waits) return withdrawOn(column, c, claim)
             return put(column, message({ kind: 'release', client: c, claim, n: HELD_BACK, floor: 0 }))
@@ -501,7 +512,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
         ...state,
         columns: state.columns.map((column) => ({
           ...column,
-          node: column.node === unknown ? unknown : tick(column.node),
+          node: column.node === EMPTY_KEY_STATE ? EMPTY_KEY_STATE : tick(column.node),
           silent: Math.max(0, column.silent - 1),
         })),
         clients: state.clients.map((client) => {

@@ -72,7 +72,7 @@ export interface Message {
 }
 
 /** A node, with the messages and votes between it and the clients. */
-export interface Column {
+export interface NodeState {
   readonly node: KeyState
   /** For how long it has no vote. */
   readonly silent: number
@@ -107,7 +107,7 @@ export interface Client {
 }
 
 export interface State {
-  readonly columns: readonly Column[]
+  readonly columns: readonly NodeState[]
   readonly clients: readonly Client[]
   readonly losses: number
   /** The greatest token that counted, and whose it was. */

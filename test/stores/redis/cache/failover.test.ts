@@ -12,11 +12,17 @@ import {
 } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
-import { captureWarnings } from '../../../core/printed.js'
-import { FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer, redisCli } from '../../../servers/redis.js'
+import { LONG_TIMEOUT_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
+import {
+  FAILOVER_TEST_TIMEOUT_MS,
+  RedisCluster,
+  RedisReplication,
+  RedisServer,
+  redisCli,
+} from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { clientKind, clientKinds } from '../clients.js'
+import { clientKinds, getClientKind } from '../clients.js'
 
 let old: RedisServer
 let promoted: RedisServer
@@ -112,7 +118,7 @@ describe('a cache that is never closed', () => {
     await connected.close()
     await writer.cache.namespace('rows', { load: new Table().load }).get(1)
     // A closing client can reject the read's command later, and until then that command has a timeout.
-    await expect.poll(() => writer.clock.advance(LONG_MS).then(() => writer.clock.pending)).toBe(0)
+    await expect.poll(() => writer.clock.advance(LONG_TIMEOUT_MS).then(() => writer.clock.pending)).toBe(0)
   })
 })
 
@@ -155,12 +161,12 @@ it(
       return writers.every(({ statuses }) => statuses().length > 0)
     })
   },
-  FAILOVER_TEST_MS,
+  FAILOVER_TEST_TIMEOUT_MS,
 )
 
 it('one failover with twelve busy namespaces prints no warning', async () => {
   const [printed, address] = [captureWarnings(), await movingAddress()]
-  const { cache, clock, link, statuses } = open(await clientKind('ioredis 6').standalone(address.port))
+  const { cache, clock, link, statuses } = open(await getClientKind('ioredis 6').standalone(address.port))
   const namespaces = range(12).map((i) => cache.namespace(`rows${i}`, { load: new Table().load }))
   const readAll = () => Promise.all(namespaces.map((rows) => rows.get(1)))
   await readAll()

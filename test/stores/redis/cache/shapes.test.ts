@@ -8,7 +8,7 @@ import { MemoryCacheStore } from '../../../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../../../src/cache/local/memory-budget.js'
 import { systemClock } from '../../../../src/core/clock.js'
 import { redisCacheStore } from '../../../../src/stores/redis/index.js'
-import { LONG_MS, openCache, range } from '../../../cache/helpers.js'
+import { LONG_TIMEOUT_MS, openCache, range } from '../../../cache/helpers.js'
 import { RedisServer } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
 
@@ -40,7 +40,7 @@ describe.each<[string, () => CacheBackend]>([
         openCache({ store, ...(option === 'types' && { types: typesOf(release) }) }).namespace('rows', {
           ...(option === 'shapeVersion' && release > 0 && { shapeVersion: release }),
           ttlMs: 600_000,
-          loadTimeoutMs: LONG_MS,
+          loadTimeoutMs: LONG_TIMEOUT_MS,
           load: (_id: number) => ({ text: `é😀\n${release}`, version, load: ++loads }),
           save: async (_id, row) => ({ ...row, version: ++version }),
           version: (row) => row.version,
@@ -67,7 +67,7 @@ describe.each<[string, () => CacheBackend]>([
     const store = newStore()
     const stored = async () => (await store.read(['key']))[0]
     const fill = async (shape: string, ttlMs = 600_000) => {
-      const [answer] = await store.claim([{ name: 'key', unusable: (await stored()) ?? '' }], 'token', LONG_MS)
+      const [answer] = await store.claim([{ name: 'key', unusable: (await stored()) ?? '' }], 'token', LONG_TIMEOUT_MS)
       const { atMs } = answer as { atMs: number }
       const text = formatEntry({
         shape,

@@ -7,10 +7,16 @@ import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
-import { FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer, redisCli } from '../../../servers/redis.js'
+import { LONG_TIMEOUT_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
+import {
+  FAILOVER_TEST_TIMEOUT_MS,
+  RedisCluster,
+  RedisReplication,
+  RedisServer,
+  redisCli,
+} from '../../../servers/redis.js'
 import { realSleep, waitUntil } from '../../../servers/waiting.js'
-import { type Connected, clientKind, repeatingClient } from '../clients.js'
+import { type ConnectedClient, connectRepeatingClient, getClientKind } from '../clients.js'
 
 const ENTRY = 'holdfast:cache:{rows:1}'
 const QUICK = { storeTimeoutMs: 300 }
@@ -21,7 +27,7 @@ async function started<Server extends { stop(): Promise<void> }>(starting: Promi
   return server
 }
 
-async function open(connecting: Promise<Connected>, options: CacheOptions = {}, table = new Table()) {
+async function open(connecting: Promise<ConnectedClient>, options: CacheOptions = {}, table = new Table()) {
   const { client, close } = await connecting
   onTestFinished(close)
   const store = redisCacheStore(client) as CacheBackend
@@ -38,7 +44,7 @@ async function open(connecting: Promise<Connected>, options: CacheOptions = {}, 
   return { store, cache, table, rows, settings, cachedVersion }
 }
 
-describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind) => {
+describe.each(['ioredis 6', 'node-redis 6'].map(getClientKind))('with $name', (kind) => {
   it('Redis is killed and restarted empty under load: no call fails, and at most 20 loads run at once', async () => {
     const server = await started(RedisServer.start())
     const { cache, table, rows, cachedVersion } = await open(kind.standalone(server.port), QUICK)
@@ -57,7 +63,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
       }
     })
     await server.kill()
-    await waitUntil('a delayed invalidation', () => cache.types().includes('invalidation-delayed'))
+    await waitUntil('a delayed invalidation', () => cache.eventTypes().includes('invalidation-delayed'))
     const { hits } = rows.stats
     await server.start()
     await waitUntil('hits', () => rows.stats.hits > hits + 200)
@@ -80,7 +86,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
     const strong = cache.namespace('strong', { consistency: 'strong' })
     await expect(strong.update(1, async () => table.write(1))).rejects.toMatchObject({ code: 'STORE_ERROR' })
     expect(await versionOf(rows.get(1))).toBe(2)
-    expect(cache.types()).toContain('invalidation-delayed')
+    expect(cache.eventTypes()).toContain('invalidation-delayed')
     if (fault === 'slow') proxy.cut()
     server.thaw()
     proxy.heal()
@@ -119,7 +125,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
       await servers.failOverTo(replica)
       expect(await cachedVersion(1)).toBe(2)
     },
-    FAILOVER_TEST_MS,
+    FAILOVER_TEST_TIMEOUT_MS,
   )
 
   it('a subscription that is closed while it connects leaves no connection behind', async () => {
@@ -129,12 +135,14 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
     store.subscribe(() => {})()
     await store.probe()
     // The application's connection remains, and the one that asks.
-    await expect.poll(() => redisCli(port, 'info', 'clients'), { timeout: LONG_MS }).toContain('connected_clients:2')
+    await expect
+      .poll(() => redisCli(port, 'info', 'clients'), { timeout: LONG_TIMEOUT_MS })
+      .toContain('connected_clients:2')
   })
 
   async function inCluster() {
     const cluster = await started(RedisCluster.start({ replicas: true }))
-    return { servers: cluster, ...(await cluster.shardOf(hashSlot(ENTRY))), connecting: kind.cluster(cluster) }
+    return { servers: cluster, ...(await cluster.findShard(hashSlot(ENTRY))), connecting: kind.cluster(cluster) }
   }
 
   async function throughSentinel() {
@@ -145,7 +153,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
 })
 
 describe('in Redis', () => {
-  const ioredis = clientKind('ioredis 5')
+  const ioredis = getClientKind('ioredis 5')
 
   /** The clock stands still, so the cache does not ask for the epoch between the commands that a test counts. */
   async function setUp() {
@@ -176,7 +184,7 @@ describe('in Redis', () => {
     await rows.getMany([0, 1])
     await cache.invalidateTag('1:999')
     await rows.getMany([0, 1])
-    expect([rows.stats.hits, rows.stats.loads, cache.types()]).toEqual([1, 3, []])
+    expect([rows.stats.hits, rows.stats.loads, cache.eventTypes()]).toEqual([1, 3, []])
   })
 
   it('an entry is one key with an expiry and a header of at most 40 bytes', async () => {
@@ -251,7 +259,8 @@ describe('in Redis', () => {
 
   it('a writer that was refused gets the lock before one that asks later', async () => {
     const { store } = await setUp()
-    const lock = (name: string, token: string) => store.beginWrite({ name, token, timeoutMs: LONG_MS, lock: true })
+    const lock = (name: string, token: string) =>
+      store.beginWrite({ name, token, timeoutMs: LONG_TIMEOUT_MS, lock: true })
     const release = (name: string) => store.invalidate([{ kind: 'end-write', name, token: 'a', keepMarker: false }])
     let keys = 0
     // A refused writer stays first in the queue for 100 ms, so only a faster round counts.
@@ -268,7 +277,7 @@ describe('in Redis', () => {
 
   it('a client that sends every command twice gets the same results', async () => {
     const { port } = await started(RedisServer.start())
-    const { cache, table, settings, cachedVersion } = await open(repeatingClient(port))
+    const { cache, table, settings, cachedVersion } = await open(connectRepeatingClient(port))
     const strong = cache.namespace('rows', { ...settings, consistency: 'strong' })
     await cachedVersion(1)
     for (const _ of range(2)) await strong.update(1, async () => table.write(1))
@@ -315,7 +324,7 @@ describe('in Redis', () => {
 
 it('a client that throws at once makes reads fall back to the database', async () => {
   const server = await started(RedisServer.start())
-  const connected = await clientKind('ioredis 6').standalone(server.port)
+  const connected = await getClientKind('ioredis 6').standalone(server.port)
   const { cache, rows, table, cachedVersion } = await open(Promise.resolve(connected))
   await cachedVersion(1)
   table.write(1)

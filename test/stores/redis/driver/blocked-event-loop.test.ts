@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'
-import { clientKind } from '../clients.js'
+import { getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeGrant } from '../harness.js'
 import { openConnection, startServer } from './recovery.js'
 
@@ -13,7 +13,7 @@ it('renewals that are in flight while a job blocks the event loop for six second
   const { port } = await startServer(test)
   const holders = await Promise.all(
     ['ioredis 6', 'node-redis 6'].map(async (name) => {
-      const store = redisStore(openConnection(() => clientKind(name).create.standalone(port), test))
+      const store = redisStore(openConnection(() => getClientKind(name).create.standalone(port), test))
       const grant = makeGrant(name, 'a', await acquireOrThrow(store, name, 'a'))
       const renew = () => store.renew([{ ...grant, ttlMs: HOUR_MS }])
       await renew() // loads the script

@@ -6,21 +6,21 @@ import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import { isRedis6, RedisServer, redisCli } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
-import { quiet, started } from './recovery.js'
+import { getClientKind } from '../clients.js'
+import { noop, stopAfterTest } from './recovery.js'
 
 // Redis 6 has no sharded Pub/Sub.
 it.skipIf(await isRedis6())(
   'ioredis 5: closing a sharded subscriber destroys its socket to a hung primary at the next timer',
   async (test) => {
-    const server = await started(RedisServer.clustered(), test)
+    const server = await stopAfterTest(RedisServer.startSingleNodeCluster(), test)
     const sockets: Socket[] = []
     const onSocket = (message: unknown) => sockets.push((message as { socket: Socket }).socket)
     subscribe('net.client.socket', onSocket)
     test.onTestFinished(() => void unsubscribe('net.client.socket', onSocket))
-    const { client, close } = await clientKind('ioredis 5').cluster({ ports: [server.port] })
+    const { client, close } = await getClientKind('ioredis 5').cluster({ ports: [server.port] })
     test.onTestFinished(close)
-    const subscriber = createDriver(client).subscriber(true, { onMessage: quiet, onUp: quiet })
+    const subscriber = createDriver(client).subscriber(true, { onMessage: noop, onUp: noop })
     await subscriber.subscribe('key')
     const [, port] = / addr=\S+:(\d+) /.exec(await redisCli(server.port, 'client', 'list', 'type', 'pubsub')) ?? []
     const socket = sockets.find(({ localPort }) => localPort === Number(port))

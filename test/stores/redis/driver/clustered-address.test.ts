@@ -14,15 +14,15 @@ import {
   redisStore,
 } from '../../../../src/stores/redis/index.js'
 import { openCache, range, Table, versionOf } from '../../../cache/helpers.js'
-import { intercepting } from '../../../fence/prune-cases.js'
-import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
+import { interceptMethod } from '../../../fence/prune-cases.js'
+import { beginOrThrow, makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { type RedisCluster, RedisServer, redisCli } from '../../../servers/redis.js'
-import { clientKind, clientKinds } from '../clients.js'
+import { clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeGrant, uniqueName } from '../harness.js'
 
 let server: RedisServer
 beforeAll(async () => {
-  server = await RedisServer.clustered()
+  server = await RedisServer.startSingleNodeCluster()
 })
 afterAll(() => server?.stop())
 
@@ -44,7 +44,7 @@ const sayingStandalone = (client: RedisClient): RedisClient => {
 
 const clients = [
   ...clientKinds.map((kind) => ({ name: kind.name, kind, as: (client: RedisClient) => client })),
-  { name: 'ioredis 6, INFO says standalone', kind: clientKind('ioredis 6'), as: sayingStandalone },
+  { name: 'ioredis 6, INFO says standalone', kind: getClientKind('ioredis 6'), as: sayingStandalone },
 ]
 
 describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => {
@@ -75,7 +75,7 @@ describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => 
   it('40 idempotency records that are begun together all run', async () => {
     const records = redisRecords(client, { prefix: `${uniqueName('records')}:` })
     const begun = await Promise.all(
-      Array.from({ length: 40 }, (_, i) => ran(records, makeBeginRequest({ key: `order-${i}` }))),
+      Array.from({ length: 40 }, (_, i) => beginOrThrow(records, makeBeginRequest({ key: `order-${i}` }))),
     )
     expect(begun.map(({ attempt }) => attempt)).toEqual(new Array(40).fill(1))
   })
@@ -115,10 +115,10 @@ describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => 
 
 describe('the limit of 3,999 arguments that ElastiCache Serverless has', () => {
   async function measuredStore(prefix: string) {
-    const { client, close } = await clientKind('ioredis 6').standalone(server.port)
+    const { client, close } = await getClientKind('ioredis 6').standalone(server.port)
     onTestFinished(close)
     const sizes: number[] = []
-    const measured = intercepting(client as Redis, 'call', (...command) => sizes.push(command.length))
+    const measured = interceptMethod(client as Redis, 'call', (...command) => sizes.push(command.length))
     return { store: redisCacheStore(measured, { prefix }) as CacheBackend, largest: () => Math.max(...sizes) }
   }
 
@@ -186,7 +186,10 @@ describe('a user who may not run some commands', () => {
   })
 
   it("without CLUSTER INFO, the cache's store reports no epoch instead of failing", async () => {
-    const { client, close } = await clientKind('ioredis 6').standalone(server.port, await userWithout('cluster|info'))
+    const { client, close } = await getClientKind('ioredis 6').standalone(
+      server.port,
+      await userWithout('cluster|info'),
+    )
     onTestFinished(close)
     const store = redisCacheStore(client) as CacheBackend
     await store.read(['a'])
@@ -195,7 +198,7 @@ describe('a user who may not run some commands', () => {
 })
 
 it('a grant that waits for replicas is written although the Cluster has forgotten its scripts', async () => {
-  const { client, close } = await clientKind('node-redis 6').cluster({ ports: [server.port] } as RedisCluster)
+  const { client, close } = await getClientKind('node-redis 6').cluster({ ports: [server.port] } as RedisCluster)
   onTestFinished(close)
   const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 1 })
   const key = uniqueName()

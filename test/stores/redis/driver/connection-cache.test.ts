@@ -6,27 +6,27 @@ import { VirtualClock } from '../../../../src/testing/index.js'
 import { loadModules } from '../../../cache/simulation/library.js'
 import { freePort } from '../../../servers/ports.js'
 import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
+import { getClientKind } from '../clients.js'
 import {
   createLockProbe,
+  noop,
   openConnection,
-  quiet,
   RECOVERY_TIMEOUT_MS,
-  started,
   startProxy,
   startServer,
-  succeeds,
+  stopAfterTest,
+  waitForSuccess,
 } from './recovery.js'
 
 /** Returns the first value that is read through the new client. */
 async function readAfterFailover(name: string, cacheStoreOn: typeof redisCacheStore, test: TestContext) {
   const primary = await startServer(test)
-  const replica = await started(RedisServer.replicaOf(primary), test)
+  const replica = await stopAfterTest(RedisServer.startReplicaOf(primary), test)
   const target = { port: primary.port }
   const { port } = await startProxy(target, test)
-  const storeRedis = openConnection(() => clientKind(name).create.standalone(port), test)
+  const storeRedis = openConnection(() => getClientKind(name).create.standalone(port), test)
   // This clock stands still, so the cache keeps trusting the status that it has read.
-  const cache = createCache({ store: cacheStoreOn(storeRedis), clock: new VirtualClock(), onEvent: quiet })
+  const cache = createCache({ store: cacheStoreOn(storeRedis), clock: new VirtualClock(), onEvent: noop })
   let row = 'stale'
   const users = cache.namespace('users', { ttlMs: 600_000, load: (_: number) => row })
   await users.get(1)
@@ -37,7 +37,7 @@ async function readAfterFailover(name: string, cacheStoreOn: typeof redisCacheSt
   await users.invalidate(1) // reaches only the old primary
   target.port = replica.port
   await redisCli(primary.port, 'replicaof', '127.0.0.1', String(await freePort()))
-  await succeeds(createLockProbe(redisStore(storeRedis), test, RECOVERY_TIMEOUT_MS), 'after the failover')
+  await waitForSuccess(createLockProbe(redisStore(storeRedis), test, RECOVERY_TIMEOUT_MS), 'after the failover')
   return await users.get(1)
 }
 

@@ -10,21 +10,21 @@ import { type RedisConnection, redisCacheStore, redisRecords, redisStore } from 
 import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { freePort } from '../../../servers/ports.js'
 import { RedisCluster, RedisReplication, type RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
-import { RedisAddress } from '../../../servers/redis-address.js'
-import { clientKind, clientKinds } from '../clients.js'
+import { RedisPrimaryEndpoint } from '../../../servers/redis-address.js'
+import { clientKinds, getClientKind } from '../clients.js'
 import { HOUR_MS, makeAcquireRequest, uniqueName } from '../harness.js'
 import {
+  createLeasesWithoutPolling,
   createLockProbe,
   expectRecovery,
-  leasesWithoutPolling,
+  noop,
   openConnection,
-  quiet,
   RECOVERY_TIMEOUT_MS,
   startAddress,
-  started,
   startProxy,
   startServer,
-  succeeds,
+  stopAfterTest,
+  waitForSuccess,
 } from './recovery.js'
 
 vi.setConfig({ maxConcurrency: 32 })
@@ -32,14 +32,14 @@ vi.setConfig({ maxConcurrency: 32 })
 const LIBRARIES = ['ioredis 6', 'node-redis 6']
 
 const connectionTo = (name: string, port: number, test: TestContext) =>
-  openConnection(() => clientKind(name).create.standalone(port), test)
+  openConnection(() => getClientKind(name).create.standalone(port), test)
 
 /** Returns a function that takes a lock, calls `once` and caches a value. It returns false after a miss. */
 function allFeaturesOn(storeRedis: RedisConnection, test: TestContext, tag = ''): () => Promise<boolean> {
   const lock = createLockProbe(redisStore(storeRedis, { prefix: `${tag}lock:` }), test)
   const records = redisRecords(storeRedis, { prefix: `${tag}record:` })
-  const cache = createCache({ store: redisCacheStore(storeRedis), onEvent: quiet })
-  test.onTestFinished(() => cache.close().catch(quiet))
+  const cache = createCache({ store: redisCacheStore(storeRedis), onEvent: noop })
+  test.onTestFinished(() => cache.close().catch(noop))
   let loads = 0
   const rows = cache.namespace('rows', { load: (_: string) => ++loads })
   return async () => {
@@ -65,8 +65,8 @@ async function slowUplink(port: number, bytesPerSecond: number, test: TestContex
         near.resume()
       })
     })
-    near.on('error', quiet).on('close', () => far.destroy())
-    far.on('error', quiet)
+    near.on('error', noop).on('close', () => far.destroy())
+    far.on('error', noop)
   }).listen(uplink.port, '127.0.0.1')
   test.onTestFinished(() => void server.close())
   return uplink
@@ -84,7 +84,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
   it.for(LIBRARIES)(
     '%s: locks resume after both events in a Cluster of one shard at one address',
     async (name, test) => {
-      const address = await startAddress(test, RedisAddress.clustered())
+      const address = await startAddress(test, RedisPrimaryEndpoint.startClustered())
       await expectRecovery([address], createLockProbe(redisStore(connectionTo(name, address.proxy.port, test)), test))
     },
   )
@@ -98,12 +98,12 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
   it.for(LIBRARIES)('%s: after a failover, a release wakes a waiter that had subscribed before', async (name, test) => {
     const address = await startAddress(test)
     const storeRedis = connectionTo(name, address.proxy.port, test)
-    const lease = await leasesWithoutPolling(storeRedis).acquire('key')
-    const waiting = leasesWithoutPolling(storeRedis).acquire('key')
+    const lease = await createLeasesWithoutPolling(storeRedis).acquire('key')
+    const waiting = createLeasesWithoutPolling(storeRedis).acquire('key')
     const isSubscribed = async () => (await redisCli(address.primary.port, 'pubsub', 'channels')) !== ''
     await waitUntil('the subscription', isSubscribed)
     await address.failOver()
-    await succeeds(createLockProbe(redisStore(storeRedis), test), 'after the failover')
+    await waitForSuccess(createLockProbe(redisStore(storeRedis), test), 'after the failover')
     await waitUntil('the subscription on the new primary', isSubscribed)
     await lease.release()
     test.expect((await waiting).token).toBeGreaterThan(lease.token)
@@ -136,7 +136,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
       const server = await startServer(test)
       const proxy = await startProxy(server, test)
       const ports = [proxy.port]
-      const storeRedis = openConnection(() => clientKind(name).create.standalone(ports.pop() ?? server.port), test)
+      const storeRedis = openConnection(() => getClientKind(name).create.standalone(ports.pop() ?? server.port), test)
       await redisRecords(storeRedis).inspect('connected')
       const lock = createLockProbe(redisStore(storeRedis), test)
       proxy.swallowReplies()
@@ -145,7 +145,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
       lock().then(settled, settled)
       await waitUntil('the first call', () => proxy.counts.bytesSwallowed > 0 || settled.mock.calls.length > 0)
       proxy.cut() // The client connects again, but never becomes ready.
-      await succeeds(lock, 'on the next client')
+      await waitForSuccess(lock, 'on the next client')
     },
   )
 
@@ -153,7 +153,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
     const [first, second] = await Promise.all([startServer(test), startServer(test)])
     const ports = [first.port]
     const create = () =>
-      clientKind('ioredis 5').create.standalone(ports.pop() ?? second.port, { maxRetriesPerRequest: null })
+      getClientKind('ioredis 5').create.standalone(ports.pop() ?? second.port, { maxRetriesPerRequest: null })
     const store = redisStore(openConnection(create, test))
     await store.inspect('connected')
     await first.kill()
@@ -166,13 +166,13 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
   ])('%s: a client that has given up is replaced', async ([name, options], test) => {
     const server = await startServer(test)
     const lock = createLockProbe(
-      redisStore(openConnection(() => clientKind(name).create.standalone(server.port, options), test)),
+      redisStore(openConnection(() => getClientKind(name).create.standalone(server.port, options), test)),
       test,
     )
-    await succeeds(lock, 'at first')
+    await waitForSuccess(lock, 'at first')
     await server.kill()
     await server.start()
-    await succeeds(lock, 'after the restart')
+    await waitForSuccess(lock, 'after the restart')
   })
 
   it.for(LIBRARIES)('%s: a large result whose upload takes over 5 seconds is sent once', async (name, test) => {
@@ -195,35 +195,35 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
   it.for(LIBRARIES)(
     '%s: with Sentinel, all features resume after the host of the primary is lost',
     async (name, test) => {
-      const replication = await started(RedisReplication.start(), test)
+      const replication = await stopAfterTest(RedisReplication.start(), test)
       const [primary, replica] = replication.servers as [RedisServer, RedisServer]
       const work = allFeaturesOn(
-        openConnection(() => clientKind(name).create.sentinel(replication), test),
+        openConnection(() => getClientKind(name).create.sentinel(replication), test),
         test,
       )
-      await succeeds(work, 'at first')
+      await waitForSuccess(work, 'at first')
       await primary.freeze()
-      await Promise.all([replication.failOverTo(replica), succeeds(work, 'after the failover')])
+      await Promise.all([replication.failOverTo(replica), waitForSuccess(work, 'after the failover')])
     },
   )
 
   it.for(LIBRARIES)('%s: in a Cluster, all features resume after the host of a primary is lost', async (name, test) => {
-    const cluster = await started(RedisCluster.start({ replicas: true }), test)
-    const { node, replica } = await cluster.shardOf(hashSlot('{lost}'))
+    const cluster = await stopAfterTest(RedisCluster.start({ replicas: true }), test)
+    const { node, replica } = await cluster.findShard(hashSlot('{lost}'))
     const work = allFeaturesOn(
-      openConnection(() => clientKind(name).create.cluster(cluster), test),
+      openConnection(() => getClientKind(name).create.cluster(cluster), test),
       test,
       '{lost}',
     )
-    await succeeds(work, 'at first')
+    await waitForSuccess(work, 'at first')
     await node.freeze()
-    await Promise.all([cluster.failOverTo(replica, node), succeeds(work, 'after the failover')])
+    await Promise.all([cluster.failOverTo(replica, node), waitForSuccess(work, 'after the failover')])
   })
 
   it('node-redis: a Cluster client whose nodes were all down at the start is replaced', async (test) => {
-    const cluster = await started(RedisCluster.start(), test)
+    const cluster = await stopAfterTest(RedisCluster.start(), test)
     const seeds = [{ ports: [await freePort()] }]
-    const create = () => clientKind('node-redis 6').create.cluster(seeds.pop() ?? cluster)
+    const create = () => getClientKind('node-redis 6').create.cluster(seeds.pop() ?? cluster)
     test
       .expect(await redisStore(openConnection(create, test)).acquire(makeAcquireRequest('key', 'a')))
       .toMatchObject({ is: 'granted' })

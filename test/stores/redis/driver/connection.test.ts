@@ -18,19 +18,19 @@ import {
 } from '../../../../src/stores/redis/index.js'
 import { freePort } from '../../../servers/ports.js'
 import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
-import { clientKind, clientKinds } from '../clients.js'
+import { clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS } from '../harness.js'
 import {
+  captureErrorMessage,
   createLockProbe,
-  messageOfFailure,
+  noop,
   openConnection,
-  quiet,
   RECOVERY_TIMEOUT_MS,
   startAddress,
-  started,
   startProxy,
   startServer,
-  succeeds,
+  stopAfterTest,
+  waitForSuccess,
 } from './recovery.js'
 
 vi.setConfig({ maxConcurrency: 16 })
@@ -44,10 +44,10 @@ async function firstErrors(create: () => RedisClient, test: TestContext): Promis
   const events: CacheEvent[] = []
   const store = redisCacheStore(forCache as never)
   const cache = createCache({ store, storeTimeoutMs: 3_000, onEvent: (event) => events.push(event) })
-  test.onTestFinished(() => cache.close().catch(quiet))
+  test.onTestFinished(() => cache.close().catch(noop))
   const errors = await Promise.all([
     createLockProbe(redisStore(forLock as never), test, 3_000)().catch((error) => error),
-    once(redisRecords(forOnce as never), { key: 'key', fingerprint: 'same', callTimeoutMs: 3_000 }, quiet).catch(
+    once(redisRecords(forOnce as never), { key: 'key', fingerprint: 'same', callTimeoutMs: 3_000 }, noop).catch(
       (error) => error,
     ),
     cache
@@ -107,7 +107,7 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
     ['node-redis 6', { disableOfflineQueue: true }],
   ])('%s: the first command connects the client, and waits for it without an offline queue', async (row, test) => {
     const { port } = await startServer(test)
-    const client = clientKind(row[0]).create.standalone(port, row[1])
+    const client = getClientKind(row[0]).create.standalone(port, row[1])
     const connect = vi.spyOn(client as { connect(): unknown }, 'connect')
     const records = redisRecords(openConnection(() => client, test))
     await redisCli(port, 'ping')
@@ -126,7 +126,7 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
   it('node-redis: a second wait for the first connection does not connect the client again', async (test) => {
     const client = createClient({ url: `redis://127.0.0.1:${(await startServer(test)).port}` })
     const connect = vi.spyOn(client, 'connect')
-    const created = manageClient(client, { onError: quiet, onReady: quiet })
+    const created = manageClient(client, { onError: noop, onReady: noop })
     test.onTestFinished(() => created.close())
     await Promise.all([created.connect(), created.connect()])
     test.expect(connect).toHaveBeenCalledOnce()
@@ -138,9 +138,9 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
     const storeRedis = redisConnection(() => kind.create.standalone(proxy.port))
     const store = redisStore(storeRedis)
     await acquireOrThrow(store, 'key', 'a')
-    const leases = createLeases({ store, onEvent: quiet })
-    test.onTestFinished(() => leases.close().catch(quiet))
-    leases.acquire('key', { waitMs: HOUR_MS }).catch(quiet)
+    const leases = createLeases({ store, onEvent: noop })
+    test.onTestFinished(() => leases.close().catch(noop))
+    leases.acquire('key', { waitMs: HOUR_MS }).catch(noop)
     await waitUntil('the subscription', async () => (await redisCli(server.port, 'pubsub', 'channels')) !== '')
     storeRedis.close()
     storeRedis.close()
@@ -181,7 +181,7 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
       (port) => createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${port}` }], defaults: { password: PASSWORD } }),
     ],
   ])('%s: after a wrong password for a Cluster, the first errors say so', async ([, create], test) => {
-    const { port } = await started(RedisServer.clustered('--requirepass', 'right'), test)
+    const { port } = await stopAfterTest(RedisServer.startSingleNodeCluster('--requirepass', 'right'), test)
     await expectFirstErrors(() => create(port), 'WRONGPASS', test)
   })
 
@@ -190,7 +190,7 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
     async (name, test) => {
       const group = { name: 'holdfast', sentinelPorts: [await freePort()] }
       await expectFirstErrors(
-        () => clientKind(name).create.sentinel(group),
+        () => getClientKind(name).create.sentinel(group),
         `127.0.0.1:${group.sentinelPorts[0]}`,
         test,
       )
@@ -200,12 +200,12 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
   it.for(['ioredis 6', 'node-redis 6'])('%s: while the server is down, errors name the cause', async (name, test) => {
     const server = await startServer(test)
     const options = { maxRetriesPerRequest: 1, disableOfflineQueue: true }
-    const store = redisStore(openConnection(() => clientKind(name).create.standalone(server.port, options), test))
+    const store = redisStore(openConnection(() => getClientKind(name).create.standalone(server.port, options), test))
     await store.inspect('connected')
     await server.kill()
-    await waitUntil('the cause', async () => /ECONNREFUSED/.test(await messageOfFailure(() => store.inspect('key'))))
+    await waitUntil('the cause', async () => /ECONNREFUSED/.test(await captureErrorMessage(() => store.inspect('key'))))
     await server.start()
-    await succeeds(() => store.inspect('key'), 'after the restart')
+    await waitForSuccess(() => store.inspect('key'), 'after the restart')
   })
 
   it.for(clientKinds)('$name: a missing database is named, and no other is used in its place', async (kind, test) => {
@@ -225,6 +225,6 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
     await lock()
     await address.failOver()
     const reason = /the function passed to redisConnection failed: create must return a new client/
-    await waitUntil('the reason', async () => reason.test(await messageOfFailure(lock)))
+    await waitUntil('the reason', async () => reason.test(await captureErrorMessage(lock)))
   })
 })

@@ -11,16 +11,16 @@ import { FIRST_RESPONSE_TIMEOUT_MS } from '../../../../src/stores/shared/connect
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import {
-  FAILOVER_TEST_MS,
+  FAILOVER_TEST_TIMEOUT_MS,
   RedisCluster,
   RedisReplication,
   type RedisServer,
   redisCli,
   waitUntil,
 } from '../../../servers/redis.js'
-import { type ClientKind, clientKind, clientKinds } from '../clients.js'
+import { type ClientKind, clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
-import { topologyKinds } from '../topology-kinds.js'
+import { topologyClientKinds } from '../topology-kinds.js'
 
 interface Route {
   readonly client: RedisClient
@@ -123,13 +123,13 @@ async function routeOf(
   topology: (typeof topologies)[number],
   sentinels?: RedisReplication,
 ): Promise<Route> {
-  const kind = clientKind(kindName)
+  const kind = getClientKind(kindName)
   const { client, close, ports } = await reach(kind, topology, sentinels)
   const proxies = await Promise.all(ports.map((port) => tcpProxy({ port })))
   const places = new Map(ports.map((port, i) => [port, proxies[i]?.port ?? 0]))
   const received = { count: 0 }
   const route = topology === 'on one server' ? (proxies[0]?.port ?? 0) : places
-  kind.listenThrough(client, route, () => received.count++)
+  kind.routeWakeUpsThrough(client, route, () => received.count++)
   return {
     client,
     proxies,
@@ -142,7 +142,7 @@ async function routeOf(
 }
 
 const everyRoute = topologies.flatMap((topology) =>
-  (topology === 'on one server' ? clientKinds : topologyKinds).map(({ name }) => [name, topology] as const),
+  (topology === 'on one server' ? clientKinds : topologyClientKinds).map(({ name }) => [name, topology] as const),
 )
 
 describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology) => {
@@ -209,7 +209,7 @@ describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology
 })
 
 it.each(clientKinds)('$name: in a Cluster, a subscriber without sharding reports each reconnection', async (kind) => {
-  const { client } = bench.closing(await kind.cluster(cluster))
+  const { client } = bench.closeAfterSuite(await kind.cluster(cluster))
   const onUp = vi.fn()
   const subscriber = createDriver(client).subscriber(false, { onUp, onMessage() {} })
   onTestFinished(() => subscriber.close())
@@ -303,7 +303,7 @@ describe.each(ioredisRoutes)('%s, %s: a client with a command timeout', (kind, t
   })
 })
 
-describe.concurrent.each(topologyKinds)('$name: the connection for wake-ups, through Sentinel', ({ name }) => {
+describe.concurrent.each(topologyClientKinds)('$name: the connection for wake-ups, through Sentinel', ({ name }) => {
   it(
     'after a failover the connection for wake-ups goes to the new primary, and the waiter is woken',
     async () => {
@@ -336,7 +336,7 @@ describe.concurrent.each(topologyKinds)('$name: the connection for wake-ups, thr
       await here.end()
       await failing.stop()
     },
-    FAILOVER_TEST_MS,
+    FAILOVER_TEST_TIMEOUT_MS,
   )
 })
 
@@ -344,16 +344,16 @@ describe('a wake-up', () => {
   const bench = RedisFixture.forSuite()
 
   it('a wake-up that arrives before the answer to the acquire is not lost', async () => {
-    const proxy = await bench.proxy()
+    const proxy = await bench.startProxy()
     const straight = bench.port
-    const client = (await bench.client(clientKind('ioredis 6'), proxy.port)) as unknown as Redis
+    const client = (await bench.connect(getClientKind('ioredis 6'), proxy.port)) as unknown as Redis
     client.duplicate = () => {
       const own = new Redis({ port: straight, autoResubscribe: false })
       own.on('error', () => {})
       return own
     }
-    const store = bench.closing(redisStore(client))
-    const other = await bench.store()
+    const store = bench.closeAfterSuite(redisStore(client))
+    const other = await bench.createStore()
     const key = uniqueName()
     const ending = new AbortController()
     const woken = (claim: string) => store.watch(key, { claim, signal: ending.signal })[Symbol.asyncIterator]().next()
@@ -394,9 +394,9 @@ it('a replaced connection that comes up late, and a second close of one store, d
 it('node-redis through Sentinel subscribes again after a refusal, and not when only a replica changes', async () => {
   const replication = await RedisReplication.start()
   onTestFinished(() => replication.stop())
-  const { client, close } = await clientKind('node-redis 6').sentinel(replication)
+  const { client, close } = await getClientKind('node-redis 6').sentinel(replication)
   onTestFinished(close)
-  const [port, events] = [await replication.primary(), { onUp: vi.fn(), onMessage: vi.fn() }]
+  const [port, events] = [await replication.readPrimaryPort(), { onUp: vi.fn(), onMessage: vi.fn() }]
   const subscriber = createDriver(client).subscriber(false, events)
   onTestFinished(() => subscriber.close())
   await redisCli(port, 'acl', 'setuser', 'default', 'resetchannels', '&__sentinel__:hello')

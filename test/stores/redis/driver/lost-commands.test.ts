@@ -8,18 +8,18 @@ import { FIRST_RESPONSE_TIMEOUT_MS } from '../../../../src/stores/shared/connect
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { redisCli, waitUntil } from '../../../servers/redis.js'
 import { makeAcquireRequest, makeGrant } from '../harness.js'
-import { quiet, RECOVERY_TIMEOUT_MS, startProxy, startServer } from './recovery.js'
+import { noop, RECOVERY_TIMEOUT_MS, startProxy, startServer } from './recovery.js'
 
 async function setUp(test: TestContext) {
   const server = await startServer(test)
   const proxy = await startProxy(server, test)
-  const client = new Redis(proxy.port, proxy.host, { autoResendUnfulfilledCommands: false }).on('error', quiet)
+  const client = new Redis(proxy.port, proxy.host, { autoResendUnfulfilledCommands: false }).on('error', noop)
   test.onTestFinished(() => client.disconnect())
   await client.ping()
   /** Breaks the connection during the first command of `call`, and resolves when the client has connected again. */
   async function loseFirstCommand(call: () => Promise<unknown>): Promise<void> {
     proxy.swallowReplies()
-    call().catch(quiet)
+    call().catch(noop)
     await waitUntil('the lost response', () => proxy.counts.bytesSwallowed > 0)
     proxy.heal()
     await new Promise((resolve) => client.once('ready', resolve))
@@ -39,7 +39,7 @@ describe.concurrent('the check of the server', { timeout: 2 * RECOVERY_TIMEOUT_M
       await waitUntil('a successful call', () => {
         calls[name]().then(() => {
           hasSucceeded = true
-        }, quiet)
+        }, noop)
         return hasSucceeded
       })
     },

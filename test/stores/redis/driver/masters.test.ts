@@ -9,7 +9,7 @@ import { type RedisClient, redisFence, redisStore } from '../../../../src/stores
 import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
 import { RedisCluster, RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { requireOldClient } from '../../older-clients.js'
-import { clientKind, clientKinds } from '../clients.js'
+import { clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, makeGrant, uniqueName } from '../harness.js'
 
 const HOST = '127.0.0.1'
@@ -24,7 +24,7 @@ afterAll(() => cluster?.stop())
 const onMasters = (...command: string[]) => Promise.all(cluster.ports.map((port) => redisCli(port, ...command)))
 const keysOf = (prefix: string) => Array.from({ length: COUNT }, (_, i) => prefix + i)
 
-async function connect(kind = clientKind('ioredis 6')): Promise<RedisClient> {
+async function connect(kind = getClientKind('ioredis 6')): Promise<RedisClient> {
   const { client, close } = await kind.cluster(cluster)
   onTestFinished(close)
   return client
@@ -56,7 +56,7 @@ async function dropNode(client: RedisClient, port: number): Promise<void> {
   await waitUntil('the closed connection', () => (client as Cluster).nodes().every((other) => other !== node))
 }
 
-describe.each(['ioredis 6', 'ioredis 5'].map(clientKind))('$name', (kind) => {
+describe.each(['ioredis 6', 'ioredis 5'].map(getClientKind))('$name', (kind) => {
   it.each(['NAME:', '{NAME}:', '{NAME:', '{}NAME:'])(
     'a listing of the prefix %s is complete after any master has closed its connections',
     async (form) => {
@@ -126,7 +126,7 @@ describe('a client that knows the replicas', () => {
     const store = redisStore(client)
     await acquireAll(client, prefix)
     expect(await countListed(store, prefix)).toBe(COUNT)
-    const ownReplicas = await redisCli(first, 'cluster', 'replicas', (await cluster.ownerOf(hashSlot(prefix))).id)
+    const ownReplicas = await redisCli(first, 'cluster', 'replicas', (await cluster.findSlotOwner(hashSlot(prefix))).id)
     for (const { port } of [...cluster.nodes, ...cluster.replicas]) {
       if (!ownReplicas.includes(`:${port}@`)) await dropNode(client, port)
     }
@@ -174,7 +174,7 @@ it('a listing includes a shard that is newer than its client, and fails while th
   await onMasters('flushall') // only an empty slot can change its owner without a migration
   await onMasters('cluster', 'meet', HOST, String(added.port))
   await waitUntil('the new node', async () => (await redisCli(added.port, 'cluster', 'info')).includes('state:ok'))
-  await redisCli(added.port, 'cluster', 'setslot', slot, 'importing', (await cluster.ownerOf(Number(slot))).id)
+  await redisCli(added.port, 'cluster', 'setslot', slot, 'importing', (await cluster.findSlotOwner(Number(slot))).id)
   await redisCli(added.port, 'cluster', 'setslot', slot, 'node', id)
   await waitUntil('the new shard', async () => (await onMasters('cluster', 'slots')).every((one) => one.includes(id)))
   await acquireAll(await connect(), '{new:added}')

@@ -13,7 +13,7 @@ const host = '127.0.0.1'
 const password = 'secret'
 let server: RedisServer
 beforeAll(async () => {
-  server = await RedisServer.clustered('--requirepass', password)
+  server = await RedisServer.startSingleNodeCluster('--requirepass', password)
 })
 afterAll(() => server?.stop())
 

@@ -4,12 +4,12 @@ import { explainTimeout } from '../../../../src/core/store-call.js'
 import type { LeaseStore } from '../../../../src/index.js'
 import { toStoreError } from '../../../../src/stores/redis/driver/failure.js'
 import { lastErrorAdvice } from '../../../../src/stores/redis/driver/reconnect-advice.js'
-import { setUp } from '../../../client/world.js'
+import { createClientFixture } from '../../../client/fixture.js'
 
 const advice = lastErrorAdvice('WRONGPASS')
 
 it("Holdfast's own timeout begins with the connection's error", async () => {
-  const { client, clock, memory } = setUp()
+  const { client, clock, memory } = createClientFixture()
   const acquire: LeaseStore['acquire'] = (_, call) => {
     explainTimeout(call, () => advice.afterSilence)
     return new Promise(() => {})

@@ -8,18 +8,18 @@ import { createLeases } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { type RedisClient, redisCacheStore, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { type RedisReplication, RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
-import { RedisAddress } from '../../../servers/redis-address.js'
-import { clientKind } from '../clients.js'
+import { RedisPrimaryEndpoint } from '../../../servers/redis-address.js'
+import { getClientKind } from '../clients.js'
 import { uniqueName } from '../harness.js'
 import {
+  captureErrorMessage,
   createLockProbe,
   expectRecovery,
-  messageOfFailure,
-  quiet,
+  noop,
   RECOVERY_TIMEOUT_MS,
   startAddress,
   startProxy,
-  succeeds,
+  waitForSuccess,
 } from './recovery.js'
 
 vi.setConfig({ maxConcurrency: 32 })
@@ -28,13 +28,13 @@ vi.setConfig({ maxConcurrency: 32 })
 const NO_HANDSHAKE = { enableReadyCheck: false, disableClientInfo: true }
 
 function connect(url: string, options: RedisOptions, { onTestFinished }: TestContext): Redis {
-  const client = new Redis(url, options as object).on('error', quiet)
+  const client = new Redis(url, options as object).on('error', noop)
   onTestFinished(() => client.disconnect())
   return client
 }
 
 async function connectNodeRedis(options: object, { onTestFinished }: TestContext): Promise<RedisClient> {
-  const client = await createClient(options).on('error', quiet).connect()
+  const client = await createClient(options).on('error', noop).connect()
   onTestFinished(() => client.destroy())
   return client
 }
@@ -48,33 +48,33 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
   })
 
   it('after the failover of a Cluster of one shard, the error of a default client names the remedy', async (test) => {
-    const address = await startAddress(test, RedisAddress.clustered())
+    const address = await startAddress(test, RedisPrimaryEndpoint.startClustered())
     const client = connect(address.url, {}, test)
     const store = redisStore(client)
     await store.inspect('connected')
     await address.failOver()
     const remedy = /pass redisConnection.*MOVED/
-    test.expect(await messageOfFailure(createLockProbe(store, test, 10_000))).toMatch(remedy)
+    test.expect(await captureErrorMessage(createLockProbe(store, test, 10_000))).toMatch(remedy)
     const cacheStore = redisCacheStore(client) as CacheBackend
-    test.expect(await messageOfFailure(() => cacheStore.read(['name']))).toMatch(remedy)
+    test.expect(await captureErrorMessage(() => cacheStore.read(['name']))).toMatch(remedy)
   })
 
   it.for([
-    ['ioredis 6', 'READONLY', () => RedisAddress.start()],
-    ['node-redis 6', 'READONLY', () => RedisAddress.start()],
-    ['ioredis 6', 'MOVED', () => RedisAddress.clustered()],
+    ['ioredis 6', 'READONLY', () => RedisPrimaryEndpoint.start()],
+    ['node-redis 6', 'READONLY', () => RedisPrimaryEndpoint.start()],
+    ['ioredis 6', 'MOVED', () => RedisPrimaryEndpoint.startClustered()],
   ] as const)(
     "on %s, the fence does not advise redisConnection for the application's client after %s",
     async (row, test) => {
       const [name, code, start] = row
       const address = await startAddress(test, start())
-      const { client, close } = await clientKind(name).standalone(address.proxy.port)
+      const { client, close } = await getClientKind(name).standalone(address.proxy.port)
       test.onTestFinished(close)
       const fence = redisFence(client, { birthMark: false })
       const write = () => fence.set({ key: 'key', token: 1, claim: 'a', holder: 'a' }, '{key}:state', 'paid')
       await write()
       await address.failOver()
-      const message = await messageOfFailure(write)
+      const message = await captureErrorMessage(write)
       test.expect(message).toMatch(new RegExp(`repeat the work from its first read.*${code}`))
       test.expect(message).not.toMatch(/redisConnection/)
     },
@@ -83,7 +83,7 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
   it("after a timeout, the fence does not advise redisConnection for the application's client", async (test) => {
     const address = await startAddress(test)
     address.proxy.hang()
-    const message = await messageOfFailure(redisFence(connect(address.url, { commandTimeout: 100 }, test)).install)
+    const message = await captureErrorMessage(redisFence(connect(address.url, { commandTimeout: 100 }, test)).install)
     test.expect(message).toMatch(/gone silent, create a new client and fence/)
     test.expect(message).not.toMatch(/redisConnection/)
   })
@@ -93,15 +93,17 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     ['node-redis 6', 'pass redisConnection(() => createClient(...))'],
   ] as const)('a default client of %s is left alone, and errors name the remedy', async ([name, remedy], test) => {
     const address = await startAddress(test)
-    const { client, close } = await clientKind(name).standalone(address.proxy.port)
+    const { client, close } = await getClientKind(name).standalone(address.proxy.port)
     test.onTestFinished(close)
     await redisStore(client).inspect('connected')
     await address.failOver()
     test
-      .expect(await messageOfFailure(createLockProbe(redisStore(client), test, 10_000)))
+      .expect(await captureErrorMessage(createLockProbe(redisStore(client), test, 10_000)))
       .toContain(`to find the new primary, ${remedy}`)
     address.silence()
-    test.expect(await messageOfFailure(createLockProbe(redisStore(client), test))).toContain(`gone silent, ${remedy}`)
+    test
+      .expect(await captureErrorMessage(createLockProbe(redisStore(client), test)))
+      .toContain(`gone silent, ${remedy}`)
     test.expect(address.proxy.counts.accepted).toBe(1)
   })
 
@@ -109,7 +111,7 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     const address = await startAddress(test)
     address.proxy.hang()
     const store = redisStore(connect(address.url, { commandTimeout: 100 }, test))
-    test.expect(await messageOfFailure(() => store.inspect('key'))).toMatch(/redisConnection/)
+    test.expect(await captureErrorMessage(() => store.inspect('key'))).toMatch(/redisConnection/)
   })
 
   it('the error of a quorum whose connections are unresponsive names redisConnection', async (test) => {
@@ -120,7 +122,7 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     )
     await waitUntil('the connections', () => addresses.every(({ proxy }) => proxy.counts.accepted === 1))
     for (const { proxy } of addresses) proxy.hang()
-    for (const message of await Promise.all([1, 2].map(() => messageOfFailure(() => store.inspect('key')))))
+    for (const message of await Promise.all([1, 2].map(() => captureErrorMessage(() => store.inspect('key')))))
       test.expect(message).toMatch(/redisConnection/)
   })
 
@@ -128,11 +130,11 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     'with a default client of %s, the connection that waits for replicas is replaced after both events',
     async (name, test) => {
       const address = await startAddress(test)
-      const { client, close } = await clientKind(name).standalone(address.proxy.port)
+      const { client, close } = await getClientKind(name).standalone(address.proxy.port)
       const store = redisStore(client as RedisClient, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
       // Acquires use only that connection.
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
       await expectRecovery([address], () => leases.tryAcquire(uniqueName()))
     },
   )
@@ -152,17 +154,17 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     const client = await open(`redis://127.0.0.1:${(await startProxy(target, test)).port}`, test)
     const store = redisStore(client, { replicas: 1 })
     test.onTestFinished(() => store.close())
-    const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
+    const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
     await store.inspect('connected')
 
     for (const proxy of [slow, dead]) proxy.hang()
     target.port = slow.port
-    store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 }).catch(quiet)
+    store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 }).catch(noop)
     await waitUntil('the first connection', () => slow.counts.accepted === 1)
     target.port = dead.port
     await waitUntil('the second connection', () => dead.counts.accepted === 1, RECOVERY_TIMEOUT_MS)
     slow.heal()
-    await succeeds(() => leases.tryAcquire(uniqueName()), 'on the first connection')
+    await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'on the first connection')
     await store.close()
     dead.heal()
     await waitUntil('both connections are closed', () => slow.counts.open + dead.counts.open === 0)
@@ -173,16 +175,16 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     async (name, test) => {
       const address = await startAddress(test)
       await redisCli(address.primary.port, 'acl', 'setuser', 'app', 'on', '>secret', '~*', '&*', '+@all', '-ping')
-      const { client, close } = await clientKind(name).standalone(address.proxy.port, {
+      const { client, close } = await getClientKind(name).standalone(address.proxy.port, {
         username: 'app',
         password: 'secret',
       })
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
-      await succeeds(() => leases.tryAcquire(uniqueName()), 'at first')
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
+      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'at first')
       address.silence()
-      await succeeds(() => leases.tryAcquire(uniqueName()), 'after the silence')
+      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'after the silence')
     },
   )
 
@@ -191,16 +193,16 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     async (name, test) => {
       const address = await startAddress(test)
       const { host, port } = address.proxy
-      const sentinel = await RedisServer.sentinel(`sentinel monitor holdfast ${host} ${port} 2`) // alone, it never fails over
+      const sentinel = await RedisServer.startSentinel(`sentinel monitor holdfast ${host} ${port} 2`) // alone, it never fails over
       test.onTestFinished(() => sentinel.stop())
       const group = { name: 'holdfast', sentinelPorts: [sentinel.port] } as RedisReplication
-      const { client, close } = await clientKind(name).sentinel(group)
+      const { client, close } = await getClientKind(name).sentinel(group)
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
-      await succeeds(() => leases.tryAcquire(uniqueName()), 'at first')
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
+      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'at first')
       address.silence()
-      await succeeds(() => leases.tryAcquire(uniqueName()), 'after the silence')
+      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'after the silence')
     },
   )
 
@@ -210,6 +212,6 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
     const store = redisStore(client, { replicas: 2, replicasTimeoutMs: 2_000 })
     test.onTestFinished(() => store.close())
     const acquire = () => store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 })
-    test.expect(await messageOfFailure(acquire)).toMatch(/2 replicas had to confirm it within 2000 ms \(\d did\)/)
+    test.expect(await captureErrorMessage(acquire)).toMatch(/2 replicas had to confirm it within 2000 ms \(\d did\)/)
   })
 })

@@ -12,14 +12,14 @@ import {
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { RedisServer, waitUntil } from '../../../servers/redis.js'
-import { RedisAddress } from '../../../servers/redis-address.js'
+import { RedisPrimaryEndpoint } from '../../../servers/redis-address.js'
 import { HOUR_MS, uniqueName } from '../harness.js'
 
 export const RECOVERY_TIMEOUT_MS = 60_000
-export const quiet = () => {}
+export const noop = () => {}
 
 /** Stops the servers when the test has finished. */
-export async function started<Servers extends { stop(): Promise<void> }>(
+export async function stopAfterTest<Servers extends { stop(): Promise<void> }>(
   starting: Promise<Servers>,
   { onTestFinished }: TestContext,
 ): Promise<Servers> {
@@ -28,9 +28,10 @@ export async function started<Servers extends { stop(): Promise<void> }>(
   return servers
 }
 
-export const startAddress = (test: TestContext, starting = RedisAddress.start()) => started(starting, test)
+export const startAddress = (test: TestContext, starting = RedisPrimaryEndpoint.start()) =>
+  stopAfterTest(starting, test)
 
-export const startServer = (test: TestContext, ...args: string[]) => started(RedisServer.start(...args), test)
+export const startServer = (test: TestContext, ...args: string[]) => stopAfterTest(RedisServer.start(...args), test)
 
 export async function startProxy(target: { readonly port: number }, test: TestContext): Promise<TcpProxy> {
   const proxy = await tcpProxy(target)
@@ -46,8 +47,8 @@ export function openConnection(create: () => RedisClient, { onTestFinished }: Te
 
 /** Returns a function that takes a new lock. */
 export function createLockProbe(store: LeaseStore, test: TestContext, callTimeoutMs = 1_000): () => Promise<unknown> {
-  const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS, onEvent: quiet })
-  test.onTestFinished(() => leases.close().catch(quiet))
+  const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS, onEvent: noop })
+  test.onTestFinished(() => leases.close().catch(noop))
   return () => leases.tryAcquire(uniqueName()).then((lease) => lease?.release())
 }
 
@@ -55,14 +56,14 @@ export function createLockProbe(store: LeaseStore, test: TestContext, callTimeou
  * The client's clock never moves, so only a wake-up ends a wait. Redis drops a waiter that misses its polls, so the
  * requests announce a long poll interval.
  */
-export function leasesWithoutPolling(client: RedisClient | RedisConnection) {
+export function createLeasesWithoutPolling(client: RedisClient | RedisConnection) {
   const store = redisStore(client)
   const acquire = store.acquire.bind(store)
   store.acquire = (request, call) => acquire({ ...request, queue: { pollMs: HOUR_MS } }, call)
   return createLeases({ store, clock: new VirtualClock(), ttlMs: HOUR_MS })
 }
 
-export const succeeds = (work: () => Promise<unknown>, when: string) =>
+export const waitForSuccess = (work: () => Promise<unknown>, when: string) =>
   waitUntil(
     `work succeeds ${when}`,
     () =>
@@ -73,8 +74,11 @@ export const succeeds = (work: () => Promise<unknown>, when: string) =>
     RECOVERY_TIMEOUT_MS,
   )
 
-export async function expectRecovery(addresses: readonly RedisAddress[], work: () => Promise<unknown>): Promise<void> {
-  const works = (when: string) => succeeds(work, when)
+export async function expectRecovery(
+  addresses: readonly RedisPrimaryEndpoint[],
+  work: () => Promise<unknown>,
+): Promise<void> {
+  const works = (when: string) => waitForSuccess(work, when)
   await works('at first')
   await Promise.all(addresses.map((address) => address.failOver()))
   await works('after the failover')
@@ -82,4 +86,4 @@ export async function expectRecovery(addresses: readonly RedisAddress[], work: (
   await works('after the silence')
 }
 
-export const messageOfFailure = (work: () => Promise<unknown>) => work().then(() => 'no error', messageOf)
+export const captureErrorMessage = (work: () => Promise<unknown>) => work().then(() => 'no error', messageOf)

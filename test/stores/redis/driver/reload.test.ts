@@ -9,7 +9,7 @@ const bench = RedisFixture.forSuite()
 const connections = async () => (await redisCli(bench.port, 'client', 'list')).split('\n').length
 
 it.each(clientKinds)('six copies of the library open as many connections as one: $name', async (kind) => {
-  const client = await bench.client(kind)
+  const client = await bench.connect(kind)
   const opened: number[] = []
   const before = await connections()
   for (let copy = 0; copy < 6; copy++) {

@@ -5,10 +5,10 @@ import { messageOf } from '../../../../src/core/causes.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { redisCacheStore, redisRecords } from '../../../../src/stores/redis/index.js'
 import { openCache } from '../../../cache/helpers.js'
-import { RedisAddress } from '../../../servers/redis-address.js'
+import { RedisPrimaryEndpoint } from '../../../servers/redis-address.js'
 
 async function silentClient(): Promise<Redis> {
-  const address = await RedisAddress.start()
+  const address = await RedisPrimaryEndpoint.start()
   const client = new Redis(address.url).on('error', () => {})
   onTestFinished(async () => {
     client.disconnect()

@@ -5,14 +5,19 @@ import { Cluster as Cluster5, Redis as Redis5 } from 'ioredis5'
 import { createCluster, createSentinel } from 'redis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
-import { Authority, type TlsServers, tlsCluster, tlsSentinels } from '../../../servers/redis-tls.js'
-import type { Connected } from '../clients.js'
+import {
+  RedisCertificateAuthority,
+  startTlsCluster,
+  startTlsSentinels,
+  type TlsServers,
+} from '../../../servers/redis-tls.js'
+import type { ConnectedClient } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeGrant, uniqueName, waitInQueue } from '../harness.js'
 
 const host = '127.0.0.1'
-let authority: Authority
+let authority: RedisCertificateAuthority
 beforeAll(async () => {
-  authority = await Authority.make()
+  authority = await RedisCertificateAuthority.create()
 })
 afterAll(() => authority?.remove())
 
@@ -21,7 +26,7 @@ const quiet = <Client extends { on(event: 'error', listener: () => void): unknow
   return client
 }
 
-type Connect = (ports: readonly number[], tls: { ca: Buffer }) => Promise<Connected>
+type Connect = (ports: readonly number[], tls: { ca: Buffer }) => Promise<ConnectedClient>
 
 const ioredisCluster =
   (Kind: typeof Cluster): Connect =>
@@ -69,14 +74,14 @@ const nodeRedisSentinel: Connect = async (ports, tls) => {
 describe.each([
   [
     'through Sentinel',
-    () => tlsSentinels(authority),
+    () => startTlsSentinels(authority),
     ioredisSentinel(Redis),
     ioredisSentinel(Redis5 as unknown as typeof Redis),
     nodeRedisSentinel,
   ],
   [
     'in a Cluster',
-    () => tlsCluster(authority),
+    () => startTlsCluster(authority),
     ioredisCluster(Cluster),
     ioredisCluster(Cluster5 as unknown as typeof Cluster),
     nodeRedisCluster,

@@ -11,12 +11,12 @@ import { type RedisClient, redisStore } from '../../../../src/stores/redis/index
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { freePort } from '../../../servers/ports.js'
 import { isRedis6, RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
-import { clientKind, clientKinds } from '../clients.js'
+import { clientKinds, getClientKind } from '../clients.js'
 import {
   acquireOrThrow,
-  forbiddenInScript,
   makeAcquireRequest,
   makeGrant,
+  makeScriptAclErrorMatcher,
   RedisFixture,
   uniqueName,
 } from '../harness.js'
@@ -142,7 +142,10 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
   it('a missing right for one key of a batch does not end the wait for another key', async () => {
     const user = uniqueName('user')
     await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~holdfast:mine*', '&*', '+@all')
-    const { client, close } = await clientKind('ioredis 6').standalone(bench.port, { username: user, password: 'pw' })
+    const { client, close } = await getClientKind('ioredis 6').standalone(bench.port, {
+      username: user,
+      password: 'pw',
+    })
     const leases = createLeases({ store: redisStore(client), prefix: '' })
     const [theirs, mine] = [leases.acquire('theirs', endless), leases.acquire('mine', endless)]
     await expect(theirs).rejects.toMatchObject({ permanent: true })
@@ -174,7 +177,7 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
   it('a value that Holdfast did not write ends a wait at once', async () => {
     const key = uniqueName()
     await on('set', `holdfast:${key}`, 'another program')
-    const leases = createLeases({ store: await bench.store() })
+    const leases = createLeases({ store: await bench.createStore() })
     await expect(leases.acquire(key, endless)).rejects.toMatchObject({ permanent: true, outcome: 'none' })
     await leases.close()
   })
@@ -197,15 +200,15 @@ describe('a user that lacks a right', () => {
     const user = uniqueName('user')
     await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', ...rules)
     const store = redisStore(
-      bench.closing(await kind.standalone(bench.port, { username: user, password: 'pw' })).client,
+      bench.closeAfterSuite(await kind.standalone(bench.port, { username: user, password: 'pw' })).client,
     )
-    return bench.closing(store)
+    return bench.closeAfterSuite(store)
   }
 
   it.each(clientKinds)(
     'without the right to EVALSHA, TIME, a key, PUBLISH, SUBSCRIBE or a channel, the error names what the ACL needs: $name',
     async (kind) => {
-      const inScript = await forbiddenInScript()
+      const inScript = await makeScriptAclErrorMatcher()
       for (const rule of ['-evalsha', '-time', '-get -getrange', '-set']) {
         const store = await withoutRight(kind, ...rule.split(' '))
         await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a')), rule).rejects.toMatchObject(
@@ -262,7 +265,7 @@ describe('a user that lacks a right', () => {
     async (kind) => {
       const events: LeaseEvent[] = []
       const key = uniqueName()
-      const holder = createLeases({ store: await bench.store({}, kind), closeStore: false })
+      const holder = createLeases({ store: await bench.createStore({}, kind), closeStore: false })
       const unsubscribed = createLeases({
         store: await withoutRight(kind, '-subscribe'),
         onEvent: (event) => events.push(event),
@@ -334,7 +337,7 @@ describe('load on a server that cannot serve', () => {
   it.concurrent.each(clientKinds)(
     'after an outage 50 waiting clients share one reconnection, and ask once each: $name',
     async (kind) => {
-      const proxy = await bench.proxy()
+      const proxy = await bench.startProxy()
       const { client, close } = await kind.standalone(proxy.port)
       const leases = createLeases({ store: redisStore(client) })
       await (await leases.acquire(uniqueName())).release()

@@ -11,7 +11,7 @@ import { acquireOrThrow, uniqueName } from '../harness.js'
 let server: RedisServer
 beforeAll(async () => {
   useValkey()
-  server = await RedisServer.clustered()
+  server = await RedisServer.startSingleNodeCluster()
 })
 afterAll(() => server?.stop())
 

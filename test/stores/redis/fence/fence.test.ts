@@ -16,7 +16,7 @@ const base = Date.now() * 1000 + 3_600_000_000
 describe.each(clientKinds)('$name', (kind) => {
   let fence: RedisFence
   beforeAll(async () => {
-    fence = redisFence(await bench.client(kind))
+    fence = redisFence(await bench.connect(kind))
     await fence.install()
   })
 
@@ -95,7 +95,7 @@ describe.each(clientKinds)('$name', (kind) => {
 
   it('a value that Holdfast did not write is left alone, and the fenced write fails', async () => {
     const prefix = `${uniqueName('fences')}:`
-    const own = redisFence(await bench.client(kind), { prefix })
+    const own = redisFence(await bench.connect(kind), { prefix })
     const key = uniqueName()
     const write = () => own.set(makeGrant(key, 'a', base), key, 'a')
     for (const [name, ...command] of [
@@ -131,7 +131,7 @@ describe.each(clientKinds)('$name', (kind) => {
 
 describe('a dataset that was lost', () => {
   it('after FLUSHALL the fence refuses tokens from before it', async () => {
-    const client = await bench.client()
+    const client = await bench.connect()
     const fence = redisFence(client)
     const store = redisStore(client)
     await fence.install()
@@ -146,7 +146,7 @@ describe('a dataset that was lost', () => {
   })
 
   it('after FLUSHALL and another install, the fence admits the first new token, and still refuses old ones', async () => {
-    const [fence, store] = [redisFence(await bench.client()), await bench.store()]
+    const [fence, store] = [redisFence(await bench.connect()), await bench.createStore()]
     const newGrant = async (key = uniqueName()) => makeGrant(key, 'a', await acquireOrThrow(store, key, 'a'))
     await fence.install()
     const old = await newGrant()
@@ -157,7 +157,7 @@ describe('a dataset that was lost', () => {
   })
 
   it('a token older than the dataset is refused with an error that says so, and what to do', async () => {
-    const fence = redisFence(await bench.client(), { prefix: `${uniqueName('fences')}:` })
+    const fence = redisFence(await bench.connect(), { prefix: `${uniqueName('fences')}:` })
     const key = uniqueName()
     const old = Date.now() * 1_000 - 60_000_000
     const refused = { code: 'STALE_TOKEN', message: expect.stringMatching(/not called before.*call install\(\) again/) }
@@ -167,7 +167,7 @@ describe('a dataset that was lost', () => {
   })
 
   it('tokens that are counters, as those of etcd, NATS and Kubernetes, are admitted in their order', async () => {
-    const fence = redisFence(await bench.client())
+    const fence = redisFence(await bench.connect())
     await fence.install()
     const key = uniqueName()
     await fence.set(makeGrant(key, 'a', 2), key, 'a')
@@ -177,7 +177,7 @@ describe('a dataset that was lost', () => {
   })
 
   it('without a birth mark the fence admits any token after a loss of its data', async () => {
-    const fence = redisFence(await bench.client(), { birthMark: false })
+    const fence = redisFence(await bench.connect(), { birthMark: false })
     const key = uniqueName()
     await fence.set(makeGrant(key, 'a', 1), key, 'a')
     await expect(fence.set(makeGrant(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
@@ -186,7 +186,7 @@ describe('a dataset that was lost', () => {
 
 describe('bad input', () => {
   it('a wrong argument is refused before any command', async () => {
-    const client = await bench.client()
+    const client = await bench.connect()
     const fence = redisFence(client)
     const grant = makeGrant('a', 'a', 7)
     const wrong = [
@@ -207,7 +207,7 @@ describe('bad input', () => {
   })
 
   it('the error names the wrong argument', async () => {
-    const client = await bench.client()
+    const client = await bench.connect()
     const fence = redisFence(client)
     const grant = makeGrant(uniqueName(), 'a', base)
     const script = 'return 1'
@@ -230,7 +230,7 @@ describe('bad input', () => {
 })
 
 it('a fence runs more different scripts than the 500 that it remembers', async () => {
-  const fence = redisFence(await bench.client(), { birthMark: false })
+  const fence = redisFence(await bench.connect(), { birthMark: false })
   const grant = makeGrant(uniqueName(), 'a', base)
   const numbers = [...Array(501).keys(), 0]
   expect(await Promise.all(numbers.map((n) => fence.run(grant, { script: `return ${n}` })))).toEqual(numbers)

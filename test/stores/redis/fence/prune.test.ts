@@ -5,7 +5,7 @@ import { redisFence } from '../../../../src/stores/redis/index.js'
 import {
   definePruneTests,
   grantWithToken,
-  intercepting,
+  interceptMethod,
   OLD_TOKEN,
   OLDER_THAN_A_WEEK,
 } from '../../../fence/prune-cases.js'
@@ -15,14 +15,14 @@ import { RedisFixture, uniqueName } from '../harness.js'
 const bench = RedisFixture.forSuite()
 
 definePruneTests(async () => {
-  const [redis, prefix] = [(await bench.client()) as Redis, `[${uniqueName('fence')}]:`]
+  const [redis, prefix] = [(await bench.connect()) as Redis, `[${uniqueName('fence')}]:`]
   const [fence, start] = [redisFence(redis, { prefix }), `${prefix}of:`]
   await redis.set(`${prefix}birth`, '1.0')
   return {
     write: (grant) => fence.run(grant, { script: 'return 1' }),
     seed: (resources, token) => redis.mset(resources.flatMap((resource) => [start + resource, `${token}:a`])),
     prune(options, before) {
-      const client = intercepting(redis, 'call', (command) => command === 'evalsha' && before?.())
+      const client = interceptMethod(redis, 'call', (command) => command === 'evalsha' && before?.())
       return redisFence(client, { prefix }).prune(options)
     },
     stored: async () =>
@@ -31,7 +31,7 @@ definePruneTests(async () => {
 })
 
 it('prune works on a full Redis, and keeps the birth mark, the keys of another fence, and foreign values', async () => {
-  const redis = (await bench.client()) as Redis
+  const redis = (await bench.connect()) as Redis
   const [fence, other] = [redisFence(redis, { prefix: 'f:' }), redisFence(redis, { prefix: 'f:2:', birthMark: false })]
   await redis.mset('f:birth', `${OLD_TOKEN}.0`, 'f:of:text', String(OLD_TOKEN))
   await redis.lpush('f:of:list', 'a')
@@ -43,8 +43,8 @@ it('prune works on a full Redis, and keeps the birth mark, the keys of another f
 })
 
 it('prune works on a Cluster behind one address that does not say that it is a Cluster', async () => {
-  const server = await RedisServer.clustered()
-  const redis = (await bench.client(undefined, server.port)) as Redis
+  const server = await RedisServer.startSingleNodeCluster()
+  const redis = (await bench.connect(undefined, server.port)) as Redis
   onTestFinished(() => server.stop())
   onTestFinished(() => redis.disconnect())
   for (const key of ['a', 'b'])

@@ -8,14 +8,16 @@ import { acquireOrThrow, makeGrant, RedisFixture } from '../harness.js'
 
 const bench = RedisFixture.forSuite()
 const shared = memoryStore()
-const quorum = bench.closing(quorumStore([memoryStore(), memoryStore(), memoryStore()], { nodeTimeoutMs: 5_000 }))
+const quorum = bench.closeAfterSuite(
+  quorumStore([memoryStore(), memoryStore(), memoryStore()], { nodeTimeoutMs: 5_000 }),
+)
 
 it.each([
   ['a new memory store', () => memoryStore()],
   ['a memory store that is older than the fence', () => shared],
   ['a quorum', () => quorum],
 ])('a lease of %s may write at once after install()', async (_, storeOf) => {
-  const redis = (await bench.client()) as unknown as Redis
+  const redis = (await bench.connect()) as unknown as Redis
   for (let i = 0; i < 50; i++) {
     await redis.flushall()
     const fence = redisFence(redis)

@@ -2,12 +2,12 @@
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { redisRecords } from '../../../../src/stores/redis/index.js'
-import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
-import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
-import { runRecordCases } from '../../../idempotency/run-cases.js'
+import { expectReadsGoldenRecords, goldenRecords } from '../../../idempotency/golden.js'
+import { expectSameAsProtocol } from '../../../idempotency/histories.js'
+import { beginOrThrow, makeBeginRequest } from '../../../idempotency/record-cases.js'
+import { defineRecordTests } from '../../../idempotency/run-cases.js'
 import { RedisCluster, RedisServer, redisCli } from '../../../servers/redis.js'
-import { type Connected, clientKind, repeatingClient } from '../clients.js'
+import { type ConnectedClient, connectRepeatingClient, getClientKind } from '../clients.js'
 
 /** A record begins with a marker, its state, and the expiries of the run and the record in µs. */
 const AGE = `for _, key in ipairs(redis.call('KEYS', ARGV[1] .. '*')) do
@@ -31,11 +31,11 @@ async function age(servers: RedisServer | RedisCluster, prefix: string, ms: numb
 function withCases<Servers extends RedisServer | RedisCluster>(
   name: string,
   start: () => Promise<Servers>,
-  connect: (servers: Servers) => Promise<Connected>,
+  connect: (servers: Servers) => Promise<ConnectedClient>,
 ) {
   describe(name, () => {
     let servers: Servers
-    let connected: Connected
+    let connected: ConnectedClient
     let cases = 0
     beforeAll(async () => {
       servers = await start()
@@ -45,7 +45,7 @@ function withCases<Servers extends RedisServer | RedisCluster>(
       await connected?.close()
       await servers?.stop()
     })
-    runRecordCases(name, () => {
+    defineRecordTests(name, () => {
       const prefix = `case ${cases++}:`
       const open = () => redisRecords(connected.client, { prefix })
       return {
@@ -64,26 +64,26 @@ for (const kind of ['ioredis 6', 'node-redis 6']) {
   withCases(
     `redis, ${kind}`,
     () => RedisServer.start(),
-    ({ port }) => clientKind(kind).standalone(port),
+    ({ port }) => getClientKind(kind).standalone(port),
   )
 }
 withCases(
   'redis, each command sent twice',
   () => RedisServer.start(),
-  ({ port }) => repeatingClient(port),
+  ({ port }) => connectRepeatingClient(port),
 )
 withCases(
   'redis cluster, ioredis 6',
   () => RedisCluster.start(),
-  (cluster) => clientKind('ioredis 6').cluster(cluster),
+  (cluster) => getClientKind('ioredis 6').cluster(cluster),
 )
 
 describe('redis records', () => {
   let server: RedisServer
-  let connected: Connected
+  let connected: ConnectedClient
   beforeAll(async () => {
     server = await RedisServer.start()
-    connected = await clientKind('ioredis 6').standalone(server.port)
+    connected = await getClientKind('ioredis 6').standalone(server.port)
   })
   afterAll(async () => {
     await connected.close()
@@ -92,7 +92,7 @@ describe('redis records', () => {
 
   it('Redis records match the protocol on random histories', async () => {
     const prefix = 'history:'
-    await sameAsProtocol(redisRecords(connected.client, { prefix }), (_, ms) => age(server, prefix, ms), 150)
+    await expectSameAsProtocol(redisRecords(connected.client, { prefix }), (_, ms) => age(server, prefix, ms), 150)
   })
 
   it('read what version 1 wrote (golden)', async () => {
@@ -114,14 +114,14 @@ describe('redis records', () => {
       })
       await client.set(`golden:${key}`, Buffer.concat([head, ...texts, Buffer.from(rest.text ?? '')]))
     }
-    await readsGolden(redisRecords(connected.client, { prefix: 'golden:' }))
+    await expectReadsGoldenRecords(redisRecords(connected.client, { prefix: 'golden:' }))
     client.disconnect()
   })
 
   it('go on when the server has lost its scripts', async () => {
     const records = redisRecords(connected.client)
     const request = makeBeginRequest({ key: 'flushed' })
-    await ran(records, request)
+    await beginOrThrow(records, request)
     await redisCli(server.port, 'script', 'flush')
     expect(await records.extend(request, 60_000, 60_000)).toBe('extended')
     await redisCli(server.port, 'script', 'flush')
@@ -152,7 +152,7 @@ describe('redis records', () => {
         ttlMs: hours * 3_600_000,
       }),
     )
-    await Promise.all(requests.map((request) => ran(records, request)))
+    await Promise.all(requests.map((request) => beginOrThrow(records, request)))
     for (const { key, holder, fingerprint, ttlMs } of requests) {
       const remainingMs = expect.closeTo(ttlMs, -6)
       expect(await records.inspect(key)).toMatchObject({ holder, fingerprint, remainingMs })
@@ -162,7 +162,7 @@ describe('redis records', () => {
   it('replay a result when the server has no free memory, and refuse a new key', async () => {
     const records = redisRecords(connected.client)
     const request = makeBeginRequest({ key: 'before full' })
-    await ran(records, request)
+    await beginOrThrow(records, request)
     await records.finish(request, { is: 'returned', text: '1' }, 60_000)
     await redisCli(server.port, 'config', 'set', 'maxmemory', '1')
     try {
@@ -176,7 +176,7 @@ describe('redis records', () => {
   it('go by themselves when their retention is over, and not before', async () => {
     const records = redisRecords(connected.client)
     const request = makeBeginRequest({ key: 'kept', ttlMs: 100_000, retentionMs: 5_000_000 })
-    await ran(records, request)
+    await beginOrThrow(records, request)
     const running = Number(await redisCli(server.port, 'pttl', 'holdfast-record:kept'))
     expect(running).toBeGreaterThan(5_000_000)
     expect(running).toBeLessThanOrEqual(5_100_000)

@@ -2,23 +2,23 @@
 // naive lock fails each.
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { RedisCluster } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
+import { getClientKind } from '../clients.js'
 import { acquireCases } from './acquire-cases.js'
-import { holdfast, type Maker, Stage } from './case.js'
+import { CaseFixture, createHoldfastLibrary, type LockLibrary } from './case-fixture.js'
 import { holdCases } from './hold-cases.js'
-import { naive } from './naive.js'
+import { naiveLibrary } from './naive.js'
 import { clusterCases, serverCases } from './server-cases.js'
 
 vi.setConfig({ maxConcurrency: 8 })
 
-const makers = ['ioredis 6', 'node-redis 6'].map((name) => holdfast(clientKind(name)))
+const makers = ['ioredis 6', 'node-redis 6'].map((name) => createHoldfastLibrary(getClientKind(name)))
 
 describe('on one server', () => {
   for (const one of [...acquireCases, ...holdCases, ...serverCases]) {
-    it.concurrent.each(makers)(`${one.title}: $name`, (maker) => Stage.play(one, maker))
+    it.concurrent.each(makers)(`${one.title}: $name`, (maker) => CaseFixture.runCase(one, maker))
 
     it.concurrent(`a naive lock fails: ${one.title}`, async ({ expect }) => {
-      await expect(Stage.play(one, naive)).rejects.toThrow(one.naive)
+      await expect(CaseFixture.runCase(one, naiveLibrary)).rejects.toThrow(one.naiveError)
     })
   }
 })
@@ -30,8 +30,8 @@ describe('in a Cluster', () => {
   })
   afterAll(() => cluster?.stop())
 
-  const play = async (one: (typeof clusterCases)[number], maker: Maker) => {
-    const client = await maker.clusterClient(cluster)
+  const play = async (one: (typeof clusterCases)[number], maker: LockLibrary) => {
+    const client = await maker.connectCluster(cluster)
     try {
       await one.run(client)
     } finally {
@@ -43,7 +43,7 @@ describe('in a Cluster', () => {
     it.each(makers)(`${one.title}: $name`, (maker) => play(one, maker))
 
     it(`a naive lock fails: ${one.title}`, async () => {
-      await expect(play(one, naive)).rejects.toThrow(one.naive)
+      await expect(play(one, naiveLibrary)).rejects.toThrow(one.naiveError)
     })
   }
 })

@@ -2,10 +2,10 @@
 
 import { RedisServer } from '../../../servers/redis.js'
 import { clientKinds } from '../clients.js'
-import { redisConformance } from '../conformance.js'
+import { defineConformanceTests } from '../conformance.js'
 
 for (const kind of clientKinds.filter(({ name }) => name !== 'ioredis 6')) {
-  redisConformance(
+  defineConformanceTests(
     `redis, ${kind.name}`,
     () => RedisServer.start(),
     ({ port }) => kind.standalone(port),

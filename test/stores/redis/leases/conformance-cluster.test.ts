@@ -1,12 +1,12 @@
 // The Redis store under the whole suite on a Cluster of three masters, with ioredis and node-redis.
 
 import { RedisCluster, RedisServer } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
-import { redisConformance } from '../conformance.js'
-import { topologyKinds } from '../topology-kinds.js'
+import { getClientKind } from '../clients.js'
+import { defineConformanceTests } from '../conformance.js'
+import { topologyClientKinds } from '../topology-kinds.js'
 
-for (const kind of topologyKinds) {
-  redisConformance(
+for (const kind of topologyClientKinds) {
+  defineConformanceTests(
     `redis cluster, ${kind.name}`,
     () => RedisCluster.start(),
     (cluster) => kind.cluster(cluster),
@@ -14,8 +14,8 @@ for (const kind of topologyKinds) {
 }
 
 // A client that knows nothing of slots, on a Cluster behind one address.
-redisConformance(
+defineConformanceTests(
   'redis cluster behind one address, ioredis 6',
-  () => RedisServer.clustered(),
-  ({ port }) => clientKind('ioredis 6').standalone(port),
+  () => RedisServer.startSingleNodeCluster(),
+  ({ port }) => getClientKind('ioredis 6').standalone(port),
 )

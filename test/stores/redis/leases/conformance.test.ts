@@ -1,11 +1,11 @@
 // The Redis store under the whole suite on one server, with ioredis.
 
 import { RedisServer } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
-import { redisConformance } from '../conformance.js'
+import { getClientKind } from '../clients.js'
+import { defineConformanceTests } from '../conformance.js'
 
-redisConformance(
+defineConformanceTests(
   'redis, ioredis 6',
   () => RedisServer.start(),
-  ({ port }) => clientKind('ioredis 6').standalone(port),
+  ({ port }) => getClientKind('ioredis 6').standalone(port),
 )

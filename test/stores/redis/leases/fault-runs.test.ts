@@ -4,9 +4,9 @@
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { RedisServer, realSleep, waitUntil } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
+import { getClientKind } from '../clients.js'
 import { uniqueName } from '../harness.js'
-import { type FaultRun, faultRuns, World } from './fault-runs.js'
+import { FaultFixture, type FaultRun, faultRuns } from './fault-runs.js'
 import { Registers } from './registers.js'
 
 vi.setConfig({ maxConcurrency: 8 })
@@ -22,12 +22,12 @@ afterAll(async () => {
   await server?.stop()
 })
 
-async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, happen }: FaultRun, kind: string) {
-  const world = await World.start(clientKind(kind), args)
+async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, inject: happen }: FaultRun, kind: string) {
+  const world = await FaultFixture.start(getClientKind(kind), args)
   const registers = new Registers(data, uniqueName('register'))
   let ended = false
   try {
-    const lease = await (await world.leases(world.proxy.port)).acquire('k', {
+    const lease = await (await world.createLeases(world.proxy.port)).acquire('k', {
       ttlMs,
       renewEveryMs,
       callTimeoutMs: ttlMs / 3, // a busy machine may take its time
@@ -44,7 +44,7 @@ async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, happe
       while (!ended) {
         // After a failover the next client connects to another server.
         const lease = await world
-          .leases()
+          .createLeases()
           .then((leases) => leases.acquire('k', { ttlMs: 60_000, waitMs: 1_000 }))
           .catch(() => undefined)
         if (lease !== undefined) return lease
@@ -62,10 +62,15 @@ async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, happe
     if (lease.held) await registers.write(lease)
     stopped = true
     await writes
-    return { lease, next: other, lateAdmitted: await registers.writeLate(lease), ...(await registers.overwritten()) }
+    return {
+      lease,
+      next: other,
+      lateAdmitted: await registers.writeLate(lease),
+      ...(await registers.readStaleWrites()),
+    }
   } finally {
     ended = true
-    await world.end()
+    await world.close()
   }
 }
 
@@ -87,9 +92,9 @@ describe('lost replies', () => {
   it.each(['ioredis 6', 'node-redis 6'])(
     'one holder at a time, when an acquire, a handover and a release lose their replies: %s',
     async (kind) => {
-      const world = await World.start(clientKind(kind), [])
+      const world = await FaultFixture.start(getClientKind(kind), [])
       const registers = new Registers(data, uniqueName('register'))
-      const [near, far] = [await world.leases(world.proxy.port), await world.leases()]
+      const [near, far] = [await world.createLeases(world.proxy.port), await world.createLeases()]
       await (await near.acquire('warm')).release()
       const options = { ttlMs: 30_000, callTimeoutMs: 500, waitMs: 30_000 }
       const lost = async <T>(work: () => Promise<T>, arrived: () => Promise<boolean>) => {
@@ -100,7 +105,7 @@ describe('lost replies', () => {
         world.proxy.heal()
         return await done
       }
-      const store = await world.store()
+      const store = await world.createStore()
       const record = async () => await store.inspect('k')
       const first = await lost(
         () => near.acquire('k', options),
@@ -122,8 +127,8 @@ describe('lost replies', () => {
       )
       await registers.write(await third)
       expect(await registers.writeLate(second)).toBe(false)
-      expect(await registers.overwritten()).toEqual({ fenced: [], plain: [] })
-      await world.end()
+      expect(await registers.readStaleWrites()).toEqual({ fenced: [], plain: [] })
+      await world.close()
     },
   )
 })

@@ -4,7 +4,7 @@ import { createLeases, type Leases } from '../../../../src/index.js'
 import { type RedisStore, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
-import type { ClientKind, Connected } from '../clients.js'
+import type { ClientKind, ConnectedClient } from '../clients.js'
 
 export interface FaultRun {
   readonly title: string
@@ -16,11 +16,11 @@ export interface FaultRun {
   readonly ttlMs?: number
   readonly renewEveryMs?: number
   /** Causes the fault. Resolves when the next client can get the lease. `release` ends the first hold. */
-  happen(world: World, release: () => Promise<void>): Promise<void>
+  inject(world: FaultFixture, release: () => Promise<void>): Promise<void>
 }
 
 /** A server behind a proxy, and clients of one kind. */
-export class World {
+export class FaultFixture {
   readonly server: RedisServer
   readonly proxy: TcpProxy
   /** The port at which new clients find the server. */
@@ -35,16 +35,16 @@ export class World {
     this.#kind = kind
   }
 
-  static async start(kind: ClientKind, args: readonly string[]): Promise<World> {
+  static async start(kind: ClientKind, args: readonly string[]): Promise<FaultFixture> {
     const server = await RedisServer.start(...args)
-    return new World(server, await tcpProxy({ port: server.port }), kind)
+    return new FaultFixture(server, await tcpProxy({ port: server.port }), kind)
   }
 
   /** A client on this port. Default: the present port of the server. */
-  async leases(port = this.port): Promise<Leases> {
+  async createLeases(port = this.port): Promise<Leases> {
     const { client, close } = await this.#connect(port)
     const leases = createLeases({ store: redisStore(client) })
-    this.atEnd(async () => {
+    this.defer(async () => {
       leases.close({ drainMs: 0 }).catch(() => {})
       await close()
     })
@@ -52,14 +52,14 @@ export class World {
   }
 
   /** A store with a direct connection, to inspect leases. */
-  async store(): Promise<RedisStore> {
+  async createStore(): Promise<RedisStore> {
     const { client, close } = await this.#connect(this.port)
-    this.atEnd(close)
+    this.defer(close)
     return redisStore(client)
   }
 
   /** Gives up after 5 s, since a client may try for ever to connect to a server that was killed. */
-  async #connect(port: number): Promise<Connected> {
+  async #connect(port: number): Promise<ConnectedClient> {
     const connecting = this.#kind.standalone(port)
     const connected = await Promise.race([connecting, realSleep(5_000)])
     if (connected !== undefined) return connected
@@ -70,15 +70,15 @@ export class World {
     throw new Error(`no connection to port ${port}`)
   }
 
-  on(...command: string[]): Promise<string> {
+  sendCommand(...command: string[]): Promise<string> {
     return redisCli(this.server.port, ...command)
   }
 
-  atEnd(close: () => unknown): void {
+  defer(close: () => unknown): void {
     this.#closing.push(close)
   }
 
-  async end(): Promise<void> {
+  async close(): Promise<void> {
     for (const close of this.#closing.reverse()) await close()
     await this.proxy.close()
     await this.server.stop()
@@ -86,7 +86,7 @@ export class World {
 }
 
 /** Waits for a renewal: the ttl of the record is longer than a moment before. */
-async function aRenewal({ server }: World): Promise<void> {
+async function aRenewal({ server }: FaultFixture): Promise<void> {
   let before = Number.POSITIVE_INFINITY
   await waitUntil('a renewal', async () => {
     const leftMs = Number(await redisCli(server.port, 'pttl', 'holdfast:k'))
@@ -100,7 +100,7 @@ export const faultRuns: readonly FaultRun[] = [
   {
     title: 'the server restarts without its data',
     overlap: true,
-    async happen({ server }) {
+    async inject({ server }) {
       await server.kill()
       await server.start()
     },
@@ -108,18 +108,18 @@ export const faultRuns: readonly FaultRun[] = [
   {
     title: 'FLUSHALL',
     overlap: true,
-    async happen(world) {
-      await world.on('flushall')
+    async inject(world) {
+      await world.sendCommand('flushall')
     },
   },
   {
     title: 'the server restarts with a dump from before the grant',
     overlap: true,
     args: ['--dbfilename', 'dump.rdb'],
-    async happen(world) {
+    async inject(world) {
       // A dump without the record, as the server would have saved it before the grant.
-      await world.on('del', 'holdfast:k')
-      await world.on('save')
+      await world.sendCommand('del', 'holdfast:k')
+      await world.sendCommand('save')
       await world.server.kill()
       await world.server.start()
     },
@@ -128,20 +128,20 @@ export const faultRuns: readonly FaultRun[] = [
     title: 'the record is evicted at maxmemory',
     overlap: true,
     args: ['--maxmemory', '3mb', '--maxmemory-policy', 'allkeys-random'],
-    async happen(world) {
+    async inject(world) {
       const fill = "for i = 1, 2000 do redis.call('SET', ARGV[1] .. ':' .. i, string.rep('x', 200)) end"
-      for (let i = 0; (await world.on('exists', 'holdfast:k')) === '1'; i++) {
-        await world.on('eval', fill, '0', String(i)).catch(() => {})
+      for (let i = 0; (await world.sendCommand('exists', 'holdfast:k')) === '1'; i++) {
+        await world.sendCommand('eval', fill, '0', String(i)).catch(() => {})
       }
     },
   },
   {
     title: 'a failover to a replica that lacks the grant',
     overlap: true,
-    async happen(world) {
+    async inject(world) {
       // An empty server stands for a replica that was cut off before the grant.
       const replica = await RedisServer.start()
-      world.atEnd(() => replica.stop())
+      world.defer(() => replica.stop())
       // Before the kill, so that no new client connects to the old server.
       world.port = replica.port
       await world.server.kill()
@@ -152,13 +152,13 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 4_000,
     renewEveryMs: 1_000,
-    async happen(world) {
+    async inject(world) {
       const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(world.server.port))
-      world.atEnd(() => replica.stop())
+      world.defer(() => replica.stop())
       await waitUntil('the record there', async () => (await redisCli(replica.port, 'exists', 'holdfast:k')) === '1')
       // Replication is asynchronous. If the replica lacked a confirmed renewal, the lease would expire there too early.
       world.proxy.hang()
-      await world.on('set', 'last write', '')
+      await world.sendCommand('set', 'last write', '')
       await waitUntil('all renewals there', async () => (await redisCli(replica.port, 'exists', 'last write')) === '1')
       world.port = replica.port
       await world.server.kill()
@@ -170,8 +170,8 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 10_000,
     renewEveryMs: 100,
-    async happen(world, release) {
-      for (let i = 0; i < 30; i++) await world.on('script', 'flush')
+    async inject(world, release) {
+      for (let i = 0; i < 30; i++) await world.sendCommand('script', 'flush')
       await release()
     },
   },
@@ -180,7 +180,7 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 3_000,
     renewEveryMs: 500,
-    async happen({ server }) {
+    async inject({ server }) {
       await server.freeze()
       await realSleep(3_500)
       server.thaw()
@@ -191,7 +191,7 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 3_000,
     renewEveryMs: 500,
-    async happen({ proxy }) {
+    async inject({ proxy }) {
       proxy.hang()
       await realSleep(3_500)
       proxy.heal()
@@ -202,7 +202,7 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 10_000,
     renewEveryMs: 200,
-    async happen(world, release) {
+    async inject(world, release) {
       world.proxy.swallowReplies()
       await realSleep(1_500)
       world.proxy.heal()
@@ -213,7 +213,7 @@ export const faultRuns: readonly FaultRun[] = [
     title: 'the reply to the release is lost',
     overlap: false,
     ttlMs: 10_000,
-    async happen(world, release) {
+    async inject(world, release) {
       world.proxy.swallowReplies()
       await release()
       world.proxy.heal()
@@ -224,7 +224,7 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 20_000,
     renewEveryMs: 200,
-    async happen({ proxy }, release) {
+    async inject({ proxy }, release) {
       for (let i = 0; i < 6; i++) {
         if (i % 2 === 0) proxy.swallowReplies()
         await realSleep(150)
@@ -240,10 +240,10 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 20_000,
     renewEveryMs: 200,
-    async happen(world, release) {
-      await world.on('replicaof', '127.0.0.1', '1')
+    async inject(world, release) {
+      await world.sendCommand('replicaof', '127.0.0.1', '1')
       await realSleep(1_500)
-      await world.on('replicaof', 'no', 'one')
+      await world.sendCommand('replicaof', 'no', 'one')
       await aRenewal(world)
       await release()
     },
@@ -254,12 +254,15 @@ export const faultRuns: readonly FaultRun[] = [
     args: ['--appendonly', 'no', '--dbfilename', 'dump.rdb', '--key-load-delay', '1000'],
     ttlMs: 20_000,
     renewEveryMs: 500,
-    async happen(world, release) {
-      await world.on('eval', "for i = 1, 1000 do redis.call('SET', 'filler' .. i, 'x') end", '0')
-      await world.on('save')
+    async inject(world, release) {
+      await world.sendCommand('eval', "for i = 1, 1000 do redis.call('SET', 'filler' .. i, 'x') end", '0')
+      await world.sendCommand('save')
       await world.server.kill()
       await world.server.start()
-      await waitUntil('all its data', async () => !(await world.on('exists', 'holdfast:k')).includes('LOADING'))
+      await waitUntil(
+        'all its data',
+        async () => !(await world.sendCommand('exists', 'holdfast:k')).includes('LOADING'),
+      )
       await aRenewal(world)
       await release()
     },

@@ -7,7 +7,7 @@ import { LeaseHeldError, LeaseLostError, StoreError } from '../../../../src/core
 import { createLeases } from '../../../../src/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
 import { clientKinds } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
@@ -17,13 +17,13 @@ describe.each(clientKinds)('$name', (kind) => {
 
   /** A client whose connection goes through a proxy, and one that goes straight. */
   async function through() {
-    const proxy = await bench.proxy()
-    const near = bench.closing(redisStore(await bench.client(kind, proxy.port)))
-    return { proxy, near, far: await bench.store({}, kind) }
+    const proxy = await bench.startProxy()
+    const near = bench.closeAfterSuite(redisStore(await bench.connect(kind, proxy.port)))
+    return { proxy, near, far: await bench.createStore({}, kind) }
   }
 
   it('every operation works after SCRIPT FLUSH', async () => {
-    const store = await bench.store({}, kind)
+    const store = await bench.createStore({}, kind)
     const key = uniqueName()
     const flushed = async <T>(work: Promise<T> | (() => Promise<T>)) => {
       await on('script', 'flush')
@@ -42,7 +42,7 @@ describe.each(clientKinds)('$name', (kind) => {
   })
 
   it('a holder whose record is lost learns it at its next renewal, and the next token is bigger', async () => {
-    const store = await bench.store({}, kind)
+    const store = await bench.createStore({}, kind)
     const client = createLeases({ store, closeStore: false })
     const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 30_000 })
@@ -110,7 +110,7 @@ describe.each(clientKinds)('$name', (kind) => {
 
   it('when the server hangs during a hold, the signal aborts at the deadline', async () => {
     const { proxy, near } = await through()
-    const clock = skippingClock()
+    const clock = createSkippingClock()
     const client = createLeases({ store: near, closeStore: false, clock })
     const lease = await client.acquire(uniqueName(), { ttlMs: HOUR_MS, marginMs: 300_000 })
     proxy.hang()
@@ -123,12 +123,12 @@ describe.each(clientKinds)('$name', (kind) => {
   })
 
   it('a release while the next client in the queue subscribes wakes that client', async () => {
-    const client = await bench.client(kind)
-    const listens = await bench.proxy()
-    kind.listenThrough(client, listens.port)
+    const client = await bench.connect(kind)
+    const listens = await bench.startProxy()
+    kind.routeWakeUpsThrough(client, listens.port)
     listens.slow(10) // a subscription reaches the server after 10 ms, and is confirmed after 20 ms
     for (let releaseAfterMs = 0; releaseAfterMs <= 30; releaseAfterMs += 5) {
-      const [holder, waiter] = [redisStore(client), bench.closing(redisStore(client))]
+      const [holder, waiter] = [redisStore(client), bench.closeAfterSuite(redisStore(client))]
       const key = uniqueName()
       await acquireOrThrow(holder, key, 'a')
       const asks = makeAcquireRequest(key, 'b', { queue: { pollMs: HOUR_MS } })

@@ -5,16 +5,16 @@ import { createLeases, type LeaseStore } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
-import { type Connected, clientKind } from '../clients.js'
+import { type ConnectedClient, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
 const FULL = { message: expect.stringContaining('has reached maxmemory') }
 
 let servers: RedisServer[] = []
-let connections: Connected[] = []
+let connections: ConnectedClient[] = []
 beforeAll(async () => {
   servers = await Promise.all([RedisServer.start(), RedisServer.start(), RedisServer.start()])
-  connections = await Promise.all(servers.map(({ port }) => clientKind('ioredis 6').standalone(port)))
+  connections = await Promise.all(servers.map(({ port }) => getClientKind('ioredis 6').standalone(port)))
 })
 afterAll(async () => {
   await Promise.all(connections.map(({ close }) => close()))
@@ -25,7 +25,7 @@ const onAll = (...command: string[]) => Promise.all(servers.map(({ port }) => re
 const fill = () => onAll('config', 'set', 'maxmemory', '1')
 afterEach(() => onAll('config', 'set', 'maxmemory', '0'))
 
-const client = () => (connections[0] as Connected).client
+const client = () => (connections[0] as ConnectedClient).client
 const STORES: [string, () => LeaseStore][] = [
   ['one server', () => redisStore(client())],
   [

@@ -14,9 +14,9 @@ import {
   parseRenewReply,
 } from '../../../../src/stores/redis/leases/reply.js'
 import { redisCli } from '../../../servers/redis.js'
-import { sameAsProtocol } from '../../shared/histories.js'
+import { expectMatchesMemoryStore } from '../../shared/histories.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
-import { age, enlarge, isIndexed } from './records.js'
+import { backdateRecords, enlargeRecord, isIndexed } from './records.js'
 
 const bench = RedisFixture.forSuite()
 const SOAK = process.env.HOLDFAST_SOAK === '1'
@@ -24,8 +24,8 @@ const queue = { pollMs: HOUR_MS }
 const names = (what: string, length: number) => Array.from({ length }, (_, i) => `${what} ${i}`)
 
 const setUp = async () => ({
-  store: await bench.store(),
-  redis: (await bench.client()) as unknown as Redis,
+  store: await bench.createStore(),
+  redis: (await bench.connect()) as unknown as Redis,
   key: uniqueName(),
 })
 
@@ -57,7 +57,7 @@ describe('an indexed record', () => {
     const { store, redis, key } = await setUp()
     const ask = (claim: string) => store.acquire(makeAcquireRequest(key, claim, { holder: 'one', limit: 2 }))
     for (const claim of ['a', 'b']) await ask(claim)
-    await enlarge(redis, key)
+    await enlargeRecord(redis, key)
     expect(await isIndexed(redis, key)).toBe(true)
     // The first operation goes alone, and the others form a batch.
     const answers = await Promise.all([acquireOrThrow(store, uniqueName(), 'alone'), ask('a'), ask('b'), ask('c')])
@@ -69,11 +69,15 @@ describe('an indexed record', () => {
     const large = new Set<string>()
     const acquire: LeaseStore['acquire'] = async (asked) => {
       const answer = await store.acquire(asked)
-      if (answer.is === 'granted' && !large.has(asked.key)) await enlarge(redis, asked.key)
+      if (answer.is === 'granted' && !large.has(asked.key)) await enlargeRecord(redis, asked.key)
       if (answer.is === 'granted') large.add(asked.key)
       return answer
     }
-    await sameAsProtocol({ ...store, acquire }, (keys, ms) => age(redis, keys, ms), SOAK ? 5_000 : 100)
+    await expectMatchesMemoryStore(
+      { ...store, acquire },
+      (keys, ms) => backdateRecords(redis, keys, ms),
+      SOAK ? 5_000 : 100,
+    )
     expect(await isIndexed(redis, [...large].at(-1) ?? '')).toBe(true)
   })
 
@@ -83,7 +87,7 @@ describe('an indexed record', () => {
     ['mixed limits', [20, 20, 20, 30, 1_000, 1_000, 3]],
   ])('follows the protocol for %s with many claims, and wakes every waiter that has room', async (_, limits) => {
     const { store, redis, key } = await setUp()
-    const listener = (await bench.client()) as unknown as Redis
+    const listener = (await bench.connect()) as unknown as Redis
     const woken = new Set<string>()
     listener.on('pmessage', (_pattern, _channel, message: string) => woken.add(message.slice('!0 '.length)))
     await listener.psubscribe('holdfast:*')
@@ -149,7 +153,7 @@ describe('an indexed record', () => {
         await check(protocol.withdraw(state, claim, nowMs, rules), store.withdraw(key, claim))
       } else {
         nowMs += 70 * 60_000
-        await age(redis, [key], 70 * 60_000)
+        await backdateRecords(redis, [key], 70 * 60_000)
       }
       if (i % 50 === 0 && (await isIndexed(redis, key))) indexedSteps += 50
     }
@@ -170,8 +174,8 @@ describe('an indexed record', () => {
     const { store, redis, key } = await setUp()
     await redisCli(bench.port, 'acl', 'setuser', 'older', 'on', '>pw', '~*', '&*', '+@all', '-getrange')
     const client = new Redis({ port: bench.port, username: 'older', password: 'pw' })
-    bench.closing({ close: () => client.disconnect() })
-    const limited = bench.closing(redisStore(client))
+    bench.closeAfterSuite({ close: () => client.disconnect() })
+    const limited = bench.closeAfterSuite(redisStore(client))
     for (const claim of names('first', 50)) await acquireOrThrow(store, key, claim, { limit: 70 })
     expect(await isIndexed(redis, key)).toBe(true)
     for (const claim of names('second', 20)) await acquireOrThrow(limited, key, claim, { limit: 70 })
@@ -213,7 +217,7 @@ describe('an indexed record', () => {
 describe('the cost of a call', () => {
   /** The least µs that Redis spends on a round, in several series. Other processes can only add to a series. */
   async function costOf(round: () => Promise<unknown>): Promise<number> {
-    const redis = (await bench.client()) as unknown as Redis
+    const redis = (await bench.connect()) as unknown as Redis
     const costs: number[] = []
     for (let series = 0; series < 9; series++) {
       await redis.config('RESETSTAT')
@@ -228,7 +232,7 @@ describe('the cost of a call', () => {
     ['waiters', (n: number) => ({ limit: 1, waiters: n, ended: 0 })],
     ['ended claims', (n: number) => ({ limit: 1, waiters: 1, ended: n })],
   ])('is about the same with 1,000 %s as with 50', async (_, sceneOf) => {
-    const store = await bench.store()
+    const store = await bench.createStore()
     async function cost({ limit, waiters, ended }: ReturnType<typeof sceneOf>) {
       const key = uniqueName()
       const ask = (n: number) =>

@@ -2,22 +2,22 @@
 import type { Redis } from 'ioredis'
 import { describe, expect, it } from 'vitest'
 import { redisFence } from '../../../../src/stores/redis/index.js'
-import { sameAsProtocol } from '../../shared/histories.js'
+import { expectMatchesMemoryStore } from '../../shared/histories.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
-import { age } from './records.js'
+import { backdateRecords } from './records.js'
 
 describe('limit in Redis', () => {
   const bench = RedisFixture.forSuite()
   const setUp = async (options = {}) => ({
-    store: await bench.store(options),
-    redis: (await bench.client()) as unknown as Redis,
+    store: await bench.createStore(options),
+    redis: (await bench.connect()) as unknown as Redis,
     key: uniqueName(),
   })
 
   it('random histories, with and without limits, get the same answers as from the memory store', async () => {
     const { store, redis } = await setUp()
-    const passes = (keys: readonly string[], ms: number) => age(redis, keys, ms)
-    await sameAsProtocol(store, passes, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
+    const passes = (keys: readonly string[], ms: number) => backdateRecords(redis, keys, ms)
+    await expectMatchesMemoryStore(store, passes, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
   })
 
   it('a record has the format that older versions refuse only while it has shared holders', async () => {

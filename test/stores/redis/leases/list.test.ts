@@ -9,8 +9,8 @@ import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, u
 const bench = RedisFixture.forSuite()
 
 it('a listing transfers neither free keys nor cache entries, and shows a free key with waiters', async () => {
-  const store = await bench.store()
-  const redis = (await bench.client()) as unknown as Redis
+  const store = await bench.createStore()
+  const redis = (await bench.connect()) as unknown as Redis
   const sentBytes = async () => Number(/total_net_output_bytes:(\d+)/.exec(await redis.info('stats'))?.[1])
   async function listing() {
     const [before, keys] = [await sentBytes(), [] as string[]]
@@ -43,8 +43,8 @@ it.each([
   ['a large error', { is: 'threw', text: 'x'.repeat(200_000) }],
 ] as const)('a store treats the idempotency record of %s under its prefix as a foreign value', async (_, end) => {
   const prefix = `${uniqueName('shop')}:`
-  const redis = (await bench.client()) as unknown as Redis
-  const [store, records] = [await bench.store({ prefix }), redisRecords(redis, { prefix })]
+  const redis = (await bench.connect()) as unknown as Redis
+  const [store, records] = [await bench.createStore({ prefix }), redisRecords(redis, { prefix })]
   const order = makeBeginRequest({ key: 'order', claim: systemRandom.claim() })
   await (end === 'withdrawn' ? records.withdraw(order) : records.begin(order))
   if (typeof end === 'object') await records.finish(order, end, HOUR_MS)

@@ -3,7 +3,7 @@
 import { randomUUID } from 'node:crypto'
 import { Cluster, Redis } from 'ioredis'
 import { waitUntil } from '../../../servers/redis.js'
-import type { CaseClient, CaseLease, CaseOptions, Maker } from './case.js'
+import type { CaseClient, CaseLease, CaseOptions, LockLibrary } from './case-fixture.js'
 
 const COMPARE_AND_DELETE = `
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
@@ -173,18 +173,18 @@ class NaiveLock implements CaseLease {
 
 const quiet = <R extends Redis | Cluster>(redis: R): R => redis.on('error', () => {}) as R
 
-export const naive: Maker = {
+export const naiveLibrary: LockLibrary = {
   name: 'a naive client',
-  soonMs: 5_000,
-  keyOf: (key) => `lock:${key}`,
-  async client({ port, listenPort = port, callTimeoutMs }) {
+  waitLimitMs: 5_000,
+  redisKey: (key) => `lock:${key}`,
+  async connect({ port, listenPort = port, callTimeoutMs }) {
     const commandTimeout = Math.max(callTimeoutMs ?? 0, TIMEOUT_MS_MIN)
     const options = { port, ...(callTimeoutMs === undefined ? {} : { commandTimeout }) }
     const redis = quiet(new Redis(options))
     await waitUntil('the connection', () => redis.status === 'ready') // a command sent before that could time out
     return new NaiveLocks(redis, () => quiet(new Redis({ port: listenPort })))
   },
-  async clusterClient({ ports }) {
+  async connectCluster({ ports }) {
     const cluster = quiet(new Cluster(ports.map((port) => ({ host: '127.0.0.1', port }))))
     await waitUntil('the cluster', () => cluster.status === 'ready')
     return new NaiveLocks(cluster, () => quiet(new Redis({ port: ports[0] ?? 0 })))

@@ -19,8 +19,8 @@ import {
 } from '../../../../src/index.js'
 import { redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
-import { skippingClock } from '../../../servers/skipping-clock.js'
-import { clientKind } from '../clients.js'
+import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { getClientKind } from '../clients.js'
 import { HOUR_MS, RedisFixture, uniqueName } from '../harness.js'
 
 /** A store that records each operation that is sent. */
@@ -42,18 +42,18 @@ function noting(store: LeaseStore) {
 
 describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   const bench = RedisFixture.forSuite()
-  const kind = clientKind(name)
+  const kind = getClientKind(name)
   const on = (...command: string[]) => redisCli(bench.port, ...command)
   const full = (key: string) => `holdfast:${key}`
 
   /** A client as in a process of its own, with its calls to the store, and the proxy of its connection. */
   async function process(options: Partial<ClientOptions> = {}) {
-    const proxy = await bench.proxy()
-    const calls = noting(bench.closing(redisStore(await bench.client(kind, proxy.port))))
+    const proxy = await bench.startProxy()
+    const calls = noting(bench.closeAfterSuite(redisStore(await bench.connect(kind, proxy.port))))
     // A call that times out is repeated, and the tests count calls.
     const patient = { ttlMs: 120_000, callTimeoutMs: 20_000, waitMs: 30_000 }
     const leases = createLeases({ store: calls.store, closeStore: false, ...patient, ...options })
-    bench.closing({ close: () => leases.close({ drainMs: 0 }).catch(() => {}) })
+    bench.closeAfterSuite({ close: () => leases.close({ drainMs: 0 }).catch(() => {}) })
     await (await leases.acquire(uniqueName())).release()
     return { leases, proxy, calls }
   }
@@ -122,9 +122,9 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   })
 
   it('an acquire that timed out is repeated, and finds its own lease', async () => {
-    const clock = skippingClock()
+    const clock = createSkippingClock()
     const { leases, proxy, calls } = await process({ clock })
-    const look = await bench.store()
+    const look = await bench.createStore()
     const key = uniqueName()
     proxy.swallowReplies()
     const asked = leases.acquire(key, { ttlMs: HOUR_MS, callTimeoutMs: 60_000, waitMs: HOUR_MS })
@@ -140,7 +140,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
 
   it('a release that timed out is completed in the background, and an answered one is not repeated', async () => {
     const { leases, proxy, calls } = await process()
-    const look = await bench.store()
+    const look = await bench.createStore()
     const lease = await leases.acquire(uniqueName(), { ttlMs: 60_000, callTimeoutMs: 600 })
     proxy.hang()
     await lease.release() // never rejects, and ends with the call timeout
@@ -156,7 +156,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   })
 
   it('unlock and refresh compare the owner: after its ttl a holder cannot change the lease of the next', async () => {
-    const look = await bench.store()
+    const look = await bench.createStore()
     const { leases } = await process()
     const late = await leases.acquire(uniqueName(), { ttlMs: 400, renew: false })
     await waitUntil('the end of the ttl', async () => (await look.inspect(late.key))?.state === 'free')
@@ -172,7 +172,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   })
 
   it('automatic refresh: at an interval, with a timeout, repeated at once after a timeout; renew: false turns it off', async () => {
-    const clock = skippingClock()
+    const clock = createSkippingClock()
     const { leases, proxy, calls } = await process({ clock })
     const lease = await leases.acquire(uniqueName(), { ttlMs: HOUR_MS, renewEveryMs: 600_000, callTimeoutMs: 120_000 })
     /** Skips, and counts the renewals after a round trip, by which time the timers that were due have fired. */
@@ -203,7 +203,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   it('when a lease is lost, its signal interrupts the work, and the fence refuses its late writes', async () => {
     const { leases } = await process()
     const next = await process()
-    const fence = redisFence(await bench.client(kind))
+    const fence = redisFence(await bench.connect(kind))
     await fence.install()
     const key = uniqueName()
     const row = `{${key}}:row`

@@ -17,7 +17,7 @@ end`
 }
 
 /** Moves all instants in the records back, since the clock of the server cannot be moved forward. */
-export const age = (redis: Redis, keys: readonly string[], ms: number): Promise<void> =>
+export const backdateRecords = (redis: Redis, keys: readonly string[], ms: number): Promise<void> =>
   change(
     redis,
     keys,
@@ -33,7 +33,7 @@ export const age = (redis: Redis, keys: readonly string[], ms: number): Promise<
   )
 
 /** Makes a record large enough for indexes, with ended claims that last for a year. */
-export const enlarge = (redis: Redis, key: string): Promise<void> =>
+export const enlargeRecord = (redis: Redis, key: string): Promise<void> =>
   change(redis, [key], `for i = 1, 33 do add(state.ended, { 'ballast ' .. i, nowUs + 3e13, 0 }) end state.writes = 100`)
 
 /** Whether the tail of the record begins with the mark of the indexed layout. */

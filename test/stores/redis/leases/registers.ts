@@ -5,7 +5,7 @@ import type { Redis } from 'ioredis'
 import type { Lease } from '../../../../src/client/lease.js'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type RedisFence, redisFence } from '../../../../src/stores/redis/index.js'
-import { overwritten, type Written } from '../../../faults/checkers.js'
+import { findStaleWrites, type RegisterWrite } from '../../../faults/checkers.js'
 
 const APPEND = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
 
@@ -43,11 +43,11 @@ export class Registers {
   }
 
   /** The writes that came after one with a bigger token, in each register. */
-  async overwritten(): Promise<{ fenced: string[]; plain: string[] }> {
+  async readStaleWrites(): Promise<{ fenced: string[]; plain: string[] }> {
     const read = async (register: 'fenced' | 'plain') => {
       const lines = await this.#client.lrange(`${this.#name}:${register}`, 0, -1)
-      return overwritten(
-        lines.map((line): Written => ({ register, ...(JSON.parse(line) as Omit<Written, 'register'>) })),
+      return findStaleWrites(
+        lines.map((line): RegisterWrite => ({ register, ...(JSON.parse(line) as Omit<RegisterWrite, 'register'>) })),
         register,
       )
     }

@@ -7,13 +7,13 @@ import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { RedisCluster, RedisReplication, RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
-import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
+import { type ClientKind, type ConnectedClient, clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
 interface Topology {
   readonly name: string
   /** A server whose replica does not answer, or is not there. */
-  start(): Promise<{ port: number; connect(kind: ClientKind): Promise<Connected>; stop(): Promise<void> }>
+  start(): Promise<{ port: number; connect(kind: ClientKind): Promise<ConnectedClient>; stop(): Promise<void> }>
 }
 
 const topologies: readonly Topology[] = [
@@ -27,7 +27,7 @@ const topologies: readonly Topology[] = [
   {
     name: 'a Cluster',
     async start() {
-      const server = await RedisServer.clustered()
+      const server = await RedisServer.startSingleNodeCluster()
       const cluster = { ports: [server.port] } as RedisCluster
       return { port: server.port, connect: (kind) => kind.cluster(cluster), stop: () => server.stop() }
     },
@@ -37,7 +37,7 @@ const topologies: readonly Topology[] = [
     async start() {
       const replication = await RedisReplication.start()
       await replication.servers[1]?.freeze()
-      const port = await replication.primary()
+      const port = await replication.readPrimaryPort()
       return { port, connect: (kind) => kind.sentinel(replication), stop: () => replication.stop() }
     },
   },
@@ -89,9 +89,9 @@ describe('one server without a replica', () => {
   const bench = RedisFixture.forSuite()
 
   it("commands of the application's client are answered while an idempotency record waits", async () => {
-    const client = await bench.client()
+    const client = await bench.connect()
     await redisRecords(client).begin(makeBeginRequest({ key: 'warm' })) // an unknown script would take a second WAIT
-    const records = bench.closing(redisRecords(client, { replicas: 1, replicasTimeoutMs: 30_000 }))
+    const records = bench.closeAfterSuite(redisRecords(client, { replicas: 1, replicasTimeoutMs: 30_000 }))
     let waits = true
     const begun = records.begin(makeBeginRequest()).finally(() => {
       waits = false
@@ -104,7 +104,7 @@ describe('one server without a replica', () => {
   })
 
   it('a store that is closed while a grant waits closes its own connection after the answer', async () => {
-    const client = await bench.client()
+    const client = await bench.connect()
     await acquireOrThrow(redisStore(client), uniqueName(), 'a') // an unknown script would take a second WAIT
     const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
     const refused = expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(unconfirmed)
@@ -118,12 +118,12 @@ describe('one server without a replica', () => {
     )
   })
 
-  it.each(['ioredis 6', 'node-redis 6'].map(clientKind))(
+  it.each(['ioredis 6', 'node-redis 6'].map(getClientKind))(
     'a key ends up free after the withdrawals of two failed calls of once have overtaken their claims: $name',
     async (kind) => {
-      const client = await bench.client(kind)
+      const client = await bench.connect(kind)
       await redisRecords(client).begin(makeBeginRequest({ key: uniqueName() })) // an unknown script would take a second WAIT
-      const records = bench.closing(redisRecords(client, { replicas: 1, replicasTimeoutMs: HOUR_MS }))
+      const records = bench.closeAfterSuite(redisRecords(client, { replicas: 1, replicasTimeoutMs: HOUR_MS }))
       records.begin(makeBeginRequest({ key: uniqueName() })).catch(() => {})
       const id = await blockedInWait(bench.port)
       const [withdraw, work] = [vi.spyOn(records, 'withdraw'), vi.fn()]
@@ -144,8 +144,8 @@ describe('one server without a replica', () => {
   it('with node-redis, acquire fails permanently if the user may not run WAIT', async () => {
     await redisCli(bench.port, 'acl', 'setuser', 'no-wait', 'on', '>secret', '~*', '&*', '+@all', '-wait')
     const user = { username: 'no-wait', password: 'secret' }
-    const { client } = bench.closing(await clientKind('node-redis 6').standalone(bench.port, user))
-    const leases = bench.closing(createLeases({ store: redisStore(client, { replicas: 1 }), waitMs: HOUR_MS }))
+    const { client } = bench.closeAfterSuite(await getClientKind('node-redis 6').standalone(bench.port, user))
+    const leases = bench.closeAfterSuite(createLeases({ store: redisStore(client, { replicas: 1 }), waitMs: HOUR_MS }))
     const forbidden = { permanent: true, message: expect.stringMatching(/NOPERM.*'wait'/) }
     await expect(leases.acquire(uniqueName())).rejects.toMatchObject(forbidden)
   })
@@ -153,28 +153,28 @@ describe('one server without a replica', () => {
   it('a grant is written if the user may not run CLIENT INFO', async () => {
     await redisCli(bench.port, 'acl', 'setuser', 'limited', 'on', '>secret', '~*', '&*', '+@all', '-client')
     const user = { username: 'limited', password: 'secret' }
-    const { client } = bench.closing(await clientKind('ioredis 6').standalone(bench.port, user))
-    const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const { client } = bench.closeAfterSuite(await getClientKind('ioredis 6').standalone(bench.port, user))
+    const store = bench.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
     const key = uniqueName()
     await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(unconfirmed)
     expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
   })
 
   it('a grant is not written if the question for the selected database gets no answer', async () => {
-    const client = (await bench.client()) as Redis
+    const client = (await bench.connect()) as Redis
     const call = client.call.bind(client) as (...command: unknown[]) => Promise<unknown>
     client.call = (...command: unknown[]) =>
       command[0] === 'client' ? Promise.reject(new Error('Connection is closed.')) : call(...command)
-    const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const store = bench.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
     const key = uniqueName()
     await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toThrow('Connection is closed')
     expect(await store.inspect(key)).toBeNull()
   })
 
   it.each(clientKinds)('grants are written to the database that the client has selected: $name', async (kind) => {
-    const client = await bench.client(kind)
+    const client = await bench.connect(kind)
     await (client as unknown as { select(database: number): Promise<unknown> }).select(3)
-    const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const store = bench.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
     const key = uniqueName()
     await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(unconfirmed)
     expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
@@ -184,7 +184,7 @@ describe('one server without a replica', () => {
 describe('one server with a replica', () => {
   it('a grant and a renewal wait for a replica; without its confirmation their outcome is unknown, and a repeat succeeds', async () => {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.replicaOf(primary)
+    const replica = await RedisServer.startReplicaOf(primary)
     for (const kind of clientKinds) {
       const { client, close } = await kind.standalone(primary.port)
       const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })

@@ -2,10 +2,13 @@
 import { it } from 'vitest'
 import { expectBoundedResources } from '../../shared/resources.js'
 import { RedisFixture } from '../harness.js'
-import { resourcesOf } from '../resources.js'
+import { countServerResources } from '../resources.js'
 
 const bench = RedisFixture.forSuite()
 
 it('after many keys and waits, Redis holds few connections, channels and scripts', async () => {
-  await expectBoundedResources({ open: () => bench.store(), count: () => resourcesOf(bench.port) })
+  await expectBoundedResources({
+    createStore: () => bench.createStore(),
+    countResources: () => countServerResources(bench.port),
+  })
 })

@@ -8,7 +8,7 @@ import { StaleTokenError } from '../../../../src/core/errors.js'
 import { redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { type RedisCluster, RedisServer } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
+import { getClientKind } from '../clients.js'
 import { makeAcquireRequest, makeGrant } from '../harness.js'
 
 type Stored = Readonly<Record<string, string>>
@@ -142,9 +142,9 @@ describe('what commit 8c1611f stored in Redis', () => {
 })
 
 it('what commit 8c1611f stored in a Cluster: the lease is held, and the fence refuses an older token', async () => {
-  const server = await RedisServer.clustered()
+  const server = await RedisServer.startSingleNodeCluster()
   await load(server.port, stored.clustered)
-  const { client, close } = await clientKind('ioredis 6').cluster({ ports: [server.port] } as RedisCluster)
+  const { client, close } = await getClientKind('ioredis 6').cluster({ ports: [server.port] } as RedisCluster)
   expect(await redisStore(client).acquire(makeAcquireRequest('invoice', 'b'))).toMatchObject({
     is: 'held',
     holder: 'holder of a',

@@ -7,15 +7,15 @@ import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { tokenFloorKey } from '../../../../src/stores/redis/leases/token-floor.js'
 import { RedisServer, waitUntil } from '../../../servers/redis.js'
-import { clientKind } from '../clients.js'
-import { acquireOrThrow, grantedBriefly, HOUR_MS, makeGrant, RedisFixture, uniqueName } from '../harness.js'
+import { getClientKind } from '../clients.js'
+import { acquireOrThrow, acquireShortLease, HOUR_MS, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
 const bench = RedisFixture.forSuite()
 const HOUR_US = HOUR_MS * 1_000
 
 async function setUp() {
   const prefix = `${uniqueName('prefix')}:`
-  const redis = (await bench.client()) as unknown as Redis
+  const redis = (await bench.connect()) as unknown as Redis
   /** The clock of the server cannot be set, so the floor gets the time of a grant before the step. */
   async function stepBackAnHour(): Promise<number> {
     const floor = Buffer.alloc(8)
@@ -23,7 +23,7 @@ async function setUp() {
     await redis.set(tokenFloorKey(prefix, '', false), floor)
     return floor.readDoubleBE()
   }
-  return { store: await bench.store({ prefix }), redis, prefix, stepBackAnHour }
+  return { store: await bench.createStore({ prefix }), redis, prefix, stepBackAnHour }
 }
 
 it('released keys are kept for minutes, and one floor with their highest token stays', async () => {
@@ -81,16 +81,16 @@ it('a token far ahead of the clock does not raise the tokens of other keys', asy
 
 it('in a quorum, a client whose clock is behind gets a higher token after the records have expired', async () => {
   const servers = await Promise.all([1, 2, 3].map(() => RedisServer.start()))
-  bench.closing({ close: () => Promise.all(servers.map((server) => server.stop())) })
-  const clients = (await Promise.all(servers.map(({ port }) => bench.client(undefined, port)))) as unknown as Redis[]
+  bench.closeAfterSuite({ close: () => Promise.all(servers.map((server) => server.stop())) })
+  const clients = (await Promise.all(servers.map(({ port }) => bench.connect(undefined, port)))) as unknown as Redis[]
   const quorumOf = (offsetMs: number) =>
-    bench.closing(
+    bench.closeAfterSuite(
       quorumStore(
         clients.map((client) => redisStore(client, { retentionMs: 0 })),
         { clock: { ...systemClock, wallMs: () => Date.now() + offsetMs }, nodeTimeoutMs: 5_000 },
       ),
     )
-  const { key, token: first } = await grantedBriefly(quorumOf(0), 'a', 1_000)
+  const { key, token: first } = await acquireShortLease(quorumOf(0), 'a', 1_000)
   await waitUntil('the records are gone', async () => {
     return (await Promise.all(clients.map((client) => client.exists(`holdfast:${key}`)))).every((count) => count === 0)
   })
@@ -98,10 +98,10 @@ it('in a quorum, a client whose clock is behind gets a higher token after the re
 })
 
 it('in a Cluster each slot has its own floor, from the first acquire of a store', async () => {
-  const server = await RedisServer.clustered()
-  bench.closing({ close: () => server.stop() })
-  const client = (await bench.client(clientKind('ioredis 6'), server.port)) as unknown as Redis
-  const store = bench.closing(redisStore(client))
+  const server = await RedisServer.startSingleNodeCluster()
+  bench.closeAfterSuite({ close: () => server.stop() })
+  const client = (await bench.connect(getClientKind('ioredis 6'), server.port)) as unknown as Redis
+  const store = bench.closeAfterSuite(redisStore(client))
   for (const key of ['{a}1', '{a}2', '{b}']) await acquireOrThrow(store, key, 'a')
   const floors = (await client.keys('*floor*')).map(hashSlot)
   expect(floors.sort()).toEqual([hashSlot('a'), hashSlot('b')].sort())

@@ -8,18 +8,18 @@ import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import {
-  cliOrNothing,
-  FAILOVER_TEST_MS,
+  FAILOVER_TEST_TIMEOUT_MS,
   isRedis6,
   RedisCluster,
   RedisReplication,
   RedisServer,
   redisCli,
+  tryRedisCli,
   waitUntil,
 } from '../../../servers/redis.js'
-import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
+import { type ClientKind, type ConnectedClient, clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName, waitInQueue } from '../harness.js'
-import { topologyKinds } from '../topology-kinds.js'
+import { topologyClientKinds } from '../topology-kinds.js'
 
 describe('in a Cluster', () => {
   let cluster: RedisCluster
@@ -29,7 +29,7 @@ describe('in a Cluster', () => {
   afterAll(() => cluster?.stop())
 
   describe.each(clientKinds)('$name', (kind) => {
-    let connected: Connected
+    let connected: ConnectedClient
     let store: LeaseStore
     beforeAll(async () => {
       connected = await kind.cluster(cluster)
@@ -74,7 +74,7 @@ describe('in a Cluster', () => {
       }
       await cluster.moveSlot(hashSlot(prefix), acquireOnTarget, 0)
       await acquireOrThrow(own, 'after', 'a')
-      expect(await hasFloor((await cluster.ownerOf(hashSlot(prefix))).port)).toBe(true)
+      expect(await hasFloor((await cluster.findSlotOwner(hashSlot(prefix))).port)).toBe(true)
     })
 
     it('a listing shows a lease while its slot moves to another node', async () => {
@@ -169,11 +169,11 @@ describe('in a Cluster', () => {
   })
 
   it('with a prefix that has a part in braces, 256 renewals in a Cluster take two commands', async () => {
-    const { client, close } = await clientKind('ioredis 6').cluster(cluster)
+    const { client, close } = await getClientKind('ioredis 6').cluster(cluster)
     const store = redisStore(client, { prefix: '{billing}:' })
     const keys = Array.from({ length: 256 }, () => uniqueName())
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
-    const { port } = await cluster.ownerOf(hashSlot('{billing}:'))
+    const { port } = await cluster.findSlotOwner(hashSlot('{billing}:'))
     await redisCli(port, 'config', 'resetstat')
     await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: 2 * HOUR_MS })))
     expect(await redisCli(port, 'info', 'commandstats')).toContain('cmdstat_evalsha:calls=2,')
@@ -183,7 +183,7 @@ describe('in a Cluster', () => {
 
   it('a client of one node gets an error that names Cluster clients, for a key on another node', async () => {
     const key = uniqueName()
-    const owner = await cluster.ownerOf(hashSlot(`holdfast:${key}`))
+    const owner = await cluster.findSlotOwner(hashSlot(`holdfast:${key}`))
     const client = new Redis({ port: cluster.ports.find((port) => port !== owner.port) ?? 0 })
     await expect(redisStore(client).acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject({
       outcome: 'none',
@@ -193,7 +193,7 @@ describe('in a Cluster', () => {
   })
 })
 
-describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, () => {
+describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_TIMEOUT_MS }, () => {
   /** A lease with a waiter in the queue. The master of its shard is killed, and a replica takes over. */
   async function takenOver(kind: ClientKind, ttlMs: number) {
     const cluster = await RedisCluster.start({ replicas: true })
@@ -202,7 +202,7 @@ describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, ()
     const holds = createLeases({ store })
     const key = uniqueName()
     const full = `holdfast:${key}`
-    const { node, replica } = await cluster.shardOf(hashSlot(full))
+    const { node, replica } = await cluster.findShard(hashSlot(full))
     const lease = await holds.acquire(key, { ttlMs, renewEveryMs: 200 })
     const waiter = await waitInQueue(client, key, 'b')
     await waitUntil('the record on the replica', async () => (await readOf(replica, 'exists', full)) === '1')
@@ -225,7 +225,7 @@ describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, ()
     return answer
   }
 
-  it.each(topologyKinds.filter(({ name }) => name !== 'node-redis 5'))(
+  it.each(topologyClientKinds.filter(({ name }) => name !== 'node-redis 5'))(
     'when a replica takes over a shard, its leases are kept, and a release wakes the waiter: $name',
     async (kind) => {
       const { lease, waiter, replica, servers, full, end } = await takenOver(kind, HOUR_MS)
@@ -241,7 +241,7 @@ describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, ()
       const [nodes, channels] = (await isRedis6()) ? [servers, 'channels'] : [[replica], 'shardchannels']
       // node-redis moves a subscription without an event. A release before that costs a waiter one poll (G8).
       await waitUntil('the subscription on the new master', async () =>
-        (await Promise.all(nodes.map(({ port }) => cliOrNothing(port, 'pubsub', channels)))).join().includes(full),
+        (await Promise.all(nodes.map(({ port }) => tryRedisCli(port, 'pubsub', channels)))).join().includes(full),
       )
       await lease.release()
       expect(await waiter.token).toBeGreaterThan(lease.token)
@@ -250,7 +250,7 @@ describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, ()
   )
 
   it('node-redis 5 does not find a replica that took over: leases of its shard end at their deadline', async () => {
-    const { lease, store, end } = await takenOver(clientKind('node-redis 5'), 10_000)
+    const { lease, store, end } = await takenOver(getClientKind('node-redis 5'), 10_000)
     await waitUntil('the loss', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     const others = createLeases({ store, closeStore: false })
@@ -272,8 +272,8 @@ describe('a Cluster with a shard down', () => {
   })
 })
 
-describe('through Sentinel', { timeout: FAILOVER_TEST_MS }, () => {
-  it.concurrent.each(topologyKinds)(
+describe('through Sentinel', { timeout: FAILOVER_TEST_TIMEOUT_MS }, () => {
+  it.concurrent.each(topologyClientKinds)(
     'a failover through Sentinel keeps a lease, and its release wakes the waiter: $name',
     async (kind) => {
       const replication = await RedisReplication.start()
@@ -309,7 +309,7 @@ describe('through Sentinel', { timeout: FAILOVER_TEST_MS }, () => {
 
   it('after a failover to a replica that lacks the grant, the holder learns of its loss, and the next token is bigger', async () => {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.replicaOf(primary)
+    const replica = await RedisServer.startReplicaOf(primary)
     const client = new Redis({ port: primary.port })
     await redisCli(replica.port, 'replicaof', 'no', 'one') // it gets no writes from now on
     const token = await acquireOrThrow(redisStore(client), 'a', 'a')

@@ -3,38 +3,51 @@ import { CompiledQuery, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { LockWaitMonitor } from '../../../../src/fence/wait-monitor.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
-import { callbackCases, FAILURE } from './late-columns.js'
-import { CALLBACK_CELLS, lateTable, type Outcome, outcomeOf, readGuide } from './late-table.js'
-import { fresh, freshGrant, insert, isDeadlock, lockWaits, type Server } from './lock-waits.js'
+import { BRANCH_FAILURE, defineCallbackTests } from './callback-cases.js'
 import {
+  CALLBACK_OUTCOMES,
+  type LateWriteOutcome,
+  observeLateWrite,
+  readGuide,
+  readLateWriteTable,
+} from './late-table.js'
+import {
+  createLockWaitHelpers,
+  insertNoteSql,
+  isDeadlock,
+  makeUniqueGrant,
+  type SqlConnector,
+  uniqueName,
+} from './lock-waits.js'
+import {
+  type AmbientLibraries,
+  loadAmbientLibraries,
   loadCounters,
-  loadLibraries,
   loadOrms,
   type OrmName,
-  type Place,
+  type OrmOptions,
   PRISMA_TIMEOUT_MS,
-  type WritingLibraries,
 } from './opened-orm.js'
 
 type Write = (id: string) => PromiseLike<unknown>
 
 /** One way to run a fenced transaction. `write` inserts a row into `notes`. */
-export interface Entrance {
-  fenced(grant: Grant, work: (write: Write, tx: unknown) => Promise<unknown>): Promise<unknown>
+export interface FencedRunner {
+  runFenced(grant: Grant, work: (write: Write, tx: unknown) => Promise<unknown>): Promise<unknown>
   close?(): unknown
 }
 
-export interface Subject extends Server {
-  place(): Place
+export interface LateStatementSubject extends SqlConnector {
+  ormOptions(): OrmOptions
   readonly fence: {
     admit(tx: never, grant: Grant): Promise<void>
     transaction(pool: never, grant: Grant, work: (tx: never) => Promise<unknown>): Promise<unknown>
   }
   /** A pool of pg or mysql2. */
   pool(): unknown
-  readonly postgresJs?: Record<'transaction' | 'admit', Record<string, () => Entrance>>
+  readonly postgresJs?: Record<'transaction' | 'admit', Record<string, () => FencedRunner>>
   /** The journal's `save` and `delete`, which borrow a connection as `fence.transaction` does. */
-  readonly journal?: Record<string, () => Entrance>
+  readonly journal?: Record<string, () => FencedRunner>
 }
 
 /** Runs `write` immediately, although the statements of some ORMs wait for their `then`. */
@@ -44,49 +57,60 @@ const send = (write: Write, id: string) => Promise.resolve(write(id))
 const upsert = (tx: unknown, id: string): Promise<unknown> =>
   Promise.resolve(Object(tx).notes.upsert({ where: { id: 'none' }, create: { id }, update: {} }))
 
-export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subject): void {
+export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: LateStatementSubject): void {
   const { fence } = subject
-  const { has, lockTable, heavyRival, statementWaits } = lockWaits(engine, subject)
+  const {
+    hasNote: has,
+    lockTable,
+    beginHeavyTransaction: heavyRival,
+    waitForRowLockWait: statementWaits,
+  } = createLockWaitHelpers(engine, subject)
 
   const orm =
     (name: OrmName, isUnguarded = false) =>
-    async (): Promise<Entrance> => {
-      const { transaction, close } = await (await loadOrms())[name]({ ...subject.place(), isUnguarded })
+    async (): Promise<FencedRunner> => {
+      const { transaction, close } = await (await loadOrms())[name]({ ...subject.ormOptions(), isUnguarded })
       return {
-        fenced: (grant, work) =>
+        runFenced: (grant, work) =>
           transaction((tx, write) => fence.admit(tx as never, grant).then(() => work(write, tx))),
         close,
       }
     }
 
-  const ambient = (name: keyof WritingLibraries) => async (): Promise<Entrance> => {
-    const libraries = await loadLibraries()
+  const ambient = (name: keyof AmbientLibraries) => async (): Promise<FencedRunner> => {
+    const libraries = await loadAmbientLibraries()
     const noRecipes = new Proxy({}, { get: () => () => undefined }) as never
-    const { transactional, tx, query, write = query, close } = await libraries[name](subject.place().url, noRecipes)
+    const {
+      transactional,
+      tx,
+      query,
+      write = query,
+      close,
+    } = await libraries[name](subject.ormOptions().url, noRecipes)
     return {
-      fenced: (grant, work) =>
-        transactional(() => fence.admit(tx() as never, grant).then(() => work((id) => write(insert(id)), tx()))),
+      runFenced: (grant, work) =>
+        transactional(() => fence.admit(tx() as never, grant).then(() => work((id) => write(insertNoteSql(id)), tx()))),
       close,
     }
   }
 
-  const inFence = (writeOn: (tx: never) => Write) => (): Entrance => ({
-    fenced: (grant, work) => fence.transaction(subject.pool() as never, grant, (tx) => work(writeOn(tx), tx)),
+  const inFence = (writeOn: (tx: never) => Write) => (): FencedRunner => ({
+    runFenced: (grant, work) => fence.transaction(subject.pool() as never, grant, (tx) => work(writeOn(tx), tx)),
   })
 
   /** Loads the ORMs first. Inside the transaction, a slow import would exceed the fence's limit for idle time. */
-  const drizzleInFence = async (): Promise<Entrance> => {
+  const drizzleInFence = async (): Promise<FencedRunner> => {
     const { drizzleOn } = await loadOrms()
     return inFence((tx) => drizzleOn(engine, tx).write)()
   }
 
-  const driver = (): Entrance => ({
-    async fenced(grant, work) {
+  const driver = (): FencedRunner => ({
+    async runFenced(grant, work) {
       const tx = await subject.connect()
       await tx.query('begin')
       try {
         await fence.admit(tx as never, grant)
-        await work((id) => tx.query(insert(id)), tx)
+        await work((id) => tx.query(insertNoteSql(id)), tx)
         await tx.query('commit')
       } catch (error) {
         await tx.query('rollback')
@@ -96,13 +120,13 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   })
 
   /** The Kysely of the root package, which is older than that of test/clients/orms. */
-  const olderKysely = (): Entrance => ({
-    fenced(grant, work) {
+  const olderKysely = (): FencedRunner => ({
+    runFenced(grant, work) {
       const pool = Object(subject.pool())
       const dialect = engine === 'mysql' ? new MysqlDialect({ pool: pool.pool }) : new PostgresDialect({ pool })
       return new Kysely({ dialect }).transaction().execute(async (tx) => {
         await fence.admit(tx as never, grant)
-        return work((id) => tx.executeQuery(CompiledQuery.raw(insert(id))), tx)
+        return work((id) => tx.executeQuery(CompiledQuery.raw(insertNoteSql(id))), tx)
       })
     },
   })
@@ -110,10 +134,10 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   const onNewerKysely = { Kysely: orm('Kysely'), MikroORM: orm('MikroORM'), "MikroORM's orm.em": ambient('MikroORM') }
 
   // The ambient libraries come last, because they patch the classes of their ORMs.
-  const rows: Record<string, Record<string, () => Entrance | Promise<Entrance>>> = {
+  const rows: Record<string, Record<string, () => FencedRunner | Promise<FencedRunner>>> = {
     'fence.transaction, also with drizzle({ client })': {
       [`fence.transaction on ${engine === 'mysql' ? 'mysql2' : 'pg'}`]: inFence(
-        (tx) => (id) => Object(tx).query(insert(id)),
+        (tx) => (id) => Object(tx).query(insertNoteSql(id)),
       ),
       'drizzle(tx) in fence.transaction': drizzleInFence,
       ...subject.postgresJs?.transaction,
@@ -144,73 +168,73 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   }
 
   /** One branch fails while the first statement of `branch` runs, so ROLLBACK comes before its second statement. */
-  async function during(entrance: Entrance, branch: (write: Write, tx: unknown, id: string) => Promise<unknown>) {
-    const [id, whileBlocked] = [fresh(), await lockTable('notes')]
+  async function during(entrance: FencedRunner, branch: (write: Write, tx: unknown, id: string) => Promise<unknown>) {
+    const [id, whileBlocked] = [uniqueName(), await lockTable('notes')]
     let late = Promise.resolve<unknown>(undefined)
     let unlocked = Promise.resolve()
-    const running = entrance.fenced(freshGrant(), (write, tx) => {
+    const running = entrance.runFenced(makeUniqueGrant(), (write, tx) => {
       late = branch(write, tx, id)
       const failing = new Promise((_, reject) => {
-        unlocked = whileBlocked(() => reject(FAILURE))
+        unlocked = whileBlocked(() => reject(BRANCH_FAILURE))
       })
       return Promise.all([late, failing])
     })
-    await expect(running).rejects.toBe(FAILURE)
+    await expect(running).rejects.toBe(BRANCH_FAILURE)
     await unlocked
-    return outcomeOf(late, () => has(id))
+    return observeLateWrite(late, () => has(id))
   }
 
-  const twoWrites = (write: Write, _: unknown, id: string) => send(write, fresh()).then(() => write(id))
+  const twoWrites = (write: Write, _: unknown, id: string) => send(write, uniqueName()).then(() => write(id))
 
   /** One branch fails, and the other writes once the transaction's call has rejected. */
-  async function afterwards(entrance: Entrance): Promise<Outcome> {
-    const id = fresh()
+  async function afterwards(entrance: FencedRunner): Promise<LateWriteOutcome> {
+    const id = uniqueName()
     let late = Promise.resolve<unknown>(undefined)
-    const running: Promise<unknown> = entrance.fenced(freshGrant(), (write) => {
+    const running: Promise<unknown> = entrance.runFenced(makeUniqueGrant(), (write) => {
       late = running.catch(() => write(id))
-      return Promise.all([late, Promise.reject(FAILURE)])
+      return Promise.all([late, Promise.reject(BRANCH_FAILURE)])
     })
-    await expect(running).rejects.toBe(FAILURE)
-    return outcomeOf(late, () => has(id))
+    await expect(running).rejects.toBe(BRANCH_FAILURE)
+    return observeLateWrite(late, () => has(id))
   }
 
   /** One branch fails some microtasks after the other has begun a write. Tries each delay until that write commits. */
-  async function justBefore(entrance: Entrance): Promise<Outcome> {
+  async function justBefore(entrance: FencedRunner): Promise<LateWriteOutcome> {
     for (let microtasks = 0; microtasks < 300; microtasks++) {
-      const id = fresh()
+      const id = uniqueName()
       let late = Promise.resolve<unknown>(undefined)
-      const running = entrance.fenced(freshGrant(), async (write) => {
+      const running = entrance.runFenced(makeUniqueGrant(), async (write) => {
         late = send(write, id).catch(() => {})
         for (let n = 0; n < microtasks; n++) await undefined
-        throw FAILURE
+        throw BRANCH_FAILURE
       })
-      await expect(running).rejects.toBe(FAILURE)
-      if ((await outcomeOf(late, () => has(id))) === 'commits') return 'commits'
+      await expect(running).rejects.toBe(BRANCH_FAILURE)
+      if ((await observeLateWrite(late, () => has(id))) === 'commits') return 'commits'
     }
     return 'rejects'
   }
 
   /** A write waits for a lock, with another write queued behind it, and then deadlocks. Nothing catches the error. */
-  async function deadlock(entrance: Entrance): Promise<Outcome> {
-    const [mine, theirs, id] = [fresh(), fresh(), fresh()]
-    const rival = await heavyRival(insert(theirs))
+  async function deadlock(entrance: FencedRunner): Promise<LateWriteOutcome> {
+    const [mine, theirs, id] = [uniqueName(), uniqueName(), uniqueName()]
+    const rival = await heavyRival(insertNoteSql(theirs))
     let late = Promise.resolve<unknown>(undefined)
     let crossing = late
-    const running = entrance.fenced(freshGrant(), async (write) => {
+    const running = entrance.runFenced(makeUniqueGrant(), async (write) => {
       await write(mine)
       const first = send(write, theirs)
       await statementWaits()
       late = send(write, id)
-      crossing = rival.query(insert(mine))
+      crossing = rival.query(insertNoteSql(mine))
       return Promise.all([first, late])
     })
     await expect(running).rejects.toSatisfy(isDeadlock)
     await crossing
     await rival.query('rollback')
-    return outcomeOf(late, () => has(id))
+    return observeLateWrite(late, () => has(id))
   }
 
-  const table = lateTable()
+  const table = readLateWriteTable()
 
   it('every row of the table has a test, and has advice if a statement can commit', () => {
     expect([...table.keys()].sort()).toEqual([...Object.keys(rows), 'Mongoose'].sort())
@@ -221,14 +245,14 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
 
   it('every callback with further columns has a test', () => {
     const drivers = engine === 'mysql' ? / on mysql2/ : / on (pg|postgres)/
-    const callbacks = Object.keys(CALLBACK_CELLS).filter((name) => drivers.test(name))
+    const callbacks = Object.keys(CALLBACK_OUTCOMES).filter((name) => drivers.test(name))
     expect(Object.values(rows).flatMap(Object.keys)).toEqual(expect.arrayContaining(callbacks))
   })
 
   for (const [row, entrances] of Object.entries(rows)) {
     describe.each(Object.entries(entrances))('%s', (name, open) => {
       const cells = table.get(row)
-      let entrance: Entrance
+      let entrance: FencedRunner
       beforeAll(async () => {
         entrance = await open()
       })
@@ -252,7 +276,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
         else expect(new Set(outcomes)).toEqual(new Set([branch]))
       })
 
-      callbackCases(name, (work) => entrance.fenced(freshGrant(), async (_, tx) => work(tx)), has)
+      defineCallbackTests(name, (work) => entrance.runFenced(makeUniqueGrant(), async (_, tx) => work(tx)), has)
 
       if (engine === 'mysql') {
         // The table gives the worst outcome of a row, and this Prisma client has the guard.
@@ -264,8 +288,8 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
 
       if (name === 'nestjs-cls with Prisma') {
         it(`${name} rejects a late write through a txHost.tx that was read once`, async () => {
-          const readOnce: Entrance = {
-            fenced: (grant, work) => entrance.fenced(grant, (_, tx) => work((id) => upsert(tx, id), tx)),
+          const readOnce: FencedRunner = {
+            runFenced: (grant, work) => entrance.runFenced(grant, (_, tx) => work((id) => upsert(tx, id), tx)),
           }
           expect([await during(readOnce, twoWrites), await afterwards(readOnce)]).toEqual(['rejects', 'rejects'])
         })
@@ -275,8 +299,8 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
         it(`${name} ${cells?.branch} the rest of a call that its timeout interrupts`, async () => {
           const timers = vi.spyOn(globalThis, 'setTimeout')
           onTestFinished(() => timers.mockRestore())
-          const [id, whileBlocked] = [fresh(), await lockTable('notes')]
-          const running = entrance.fenced(freshGrant(), (_, tx) => upsert(tx, id))
+          const [id, whileBlocked] = [uniqueName(), await lockTable('notes')]
+          const running = entrance.runFenced(makeUniqueGrant(), (_, tx) => upsert(tx, id))
           const failed = expect(running).rejects.toMatchObject({ code: 'P2028' })
           await whileBlocked(() => timers.mock.calls.findLast(([, ms]) => ms === PRISMA_TIMEOUT_MS)?.[0]())
           await failed
@@ -293,23 +317,23 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   })
 
   it('the transaction method of drizzle(tx) commits the fenced transaction early', async () => {
-    const id = fresh()
+    const id = uniqueName()
     const { drizzleOn } = await loadOrms()
-    const running = fence.transaction(subject.pool() as never, freshGrant(), async (tx) => {
+    const running = fence.transaction(subject.pool() as never, makeUniqueGrant(), async (tx) => {
       await drizzleOn(engine, tx).transaction(async (_, write) => write(id))
-      throw FAILURE
+      throw BRANCH_FAILURE
     })
-    await expect(running).rejects.toBe(FAILURE)
+    await expect(running).rejects.toBe(BRANCH_FAILURE)
     expect(await has(id)).toBe(true)
   })
 
   if (engine === 'postgres') {
     it('Drizzle on postgres.js 3 rejects a late write, or never sends it', async () => {
       const entrance = await orm('Drizzle on postgres.js')()
-      const id = fresh()
+      const id = uniqueName()
       const isSettled = vi.fn()
       await during(entrance, async (write) => {
-        await write(fresh())
+        await write(uniqueName())
         send(write, id).then(isSettled, isSettled)
       })
       expect([await afterwards(entrance), await has(id), isSettled.mock.calls]).toEqual(['rejects', false, []])
@@ -319,7 +343,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   }
 
   it('prepared statements of mysql2 that are queued behind the rollback settle, and store nothing', async () => {
-    const entrance = inFence((tx) => (id) => Object(tx).query(insert(id)))()
+    const entrance = inFence((tx) => (id) => Object(tx).query(insertNoteSql(id)))()
     const outcome = await during(entrance, async (_, tx, id) => {
       const statement = await Object(tx).prepare('insert into notes values (?)')
       await Promise.allSettled([id, id, id].map((one) => statement.execute([one])))
@@ -331,18 +355,20 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     ['several entities', false],
     ['one entity with cascades', true],
   ])("TypeORM's save of %s commits the rows that are queued behind a deadlock", async (_, cascades) => {
-    await subject.rowsOf('drop table if exists counters, panels')
-    await subject.rowsOf('create table panels as select 1 as id')
-    await subject.rowsOf('create table counters (id int primary key, n int, panelId int default 1)')
-    await subject.rowsOf('insert into counters (id, n) values (1, 0), (2, 0), (3, 0)')
+    await subject.queryRows('drop table if exists counters, panels')
+    await subject.queryRows('create table panels as select 1 as id')
+    await subject.queryRows('create table counters (id int primary key, n int, panelId int default 1)')
+    await subject.queryRows('insert into counters (id, n) values (1, 0), (2, 0), (3, 0)')
     const rival = await heavyRival('update counters set n = 9 where id = 2')
     const { saveAll } = await loadCounters()
-    const saving = saveAll(subject.place().url, [1, 2, 3], { cascades }, (tx) => fence.admit(tx as never, freshGrant()))
+    const saving = saveAll(subject.ormOptions().url, [1, 2, 3], { cascades }, (tx) =>
+      fence.admit(tx as never, makeUniqueGrant()),
+    )
     const failed = expect(saving).rejects.toSatisfy(isDeadlock)
     await statementWaits()
     await rival.query('update counters set n = 9 where id = 1')
     await failed
     await rival.query('rollback')
-    expect(await subject.rowsOf('select id from counters where n = 1')).toEqual([{ id: 3 }])
+    expect(await subject.queryRows('select id from counters where n = 1')).toEqual([{ id: 3 }])
   })
 }

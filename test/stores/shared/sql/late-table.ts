@@ -2,7 +2,7 @@
 // Callbacks that borrow a connection from Holdfast have further columns, which the guide does not print.
 import { readFileSync } from 'node:fs'
 
-export type Outcome = 'commits' | 'rejects' | 'rolls back'
+export type LateWriteOutcome = 'commits' | 'rejects' | 'rolls back'
 
 export interface Row {
   /** The outcome of a write in a branch that outlives its transaction. */
@@ -16,7 +16,7 @@ export const readGuide = (page: string): string =>
   readFileSync(new URL(`../../../../docs/guides/${page}`, import.meta.url), 'utf8')
 
 /** The rows by the text of their first cell, without Markdown. */
-export function lateTable(): Map<string, Row> {
+export function readLateWriteTable(): Map<string, Row> {
   const [, section = ''] = readGuide('orms.md').split('## Writes after a rollback')
   const [, , ...lines] = /^\|.*(\n\|.*)+/m.exec(section)?.[0].split('\n') ?? []
   const rows = lines.map((line) => line.replaceAll(/[`*]/g, '').split(/ *\| */))
@@ -25,13 +25,16 @@ export function lateTable(): Map<string, Row> {
   )
 }
 
-export async function outcomeOf(late: PromiseLike<unknown>, isStored: () => Promise<boolean>): Promise<Outcome> {
+export async function observeLateWrite(
+  late: PromiseLike<unknown>,
+  isStored: () => Promise<boolean>,
+): Promise<LateWriteOutcome> {
   const [{ status }] = await Promise.allSettled([late])
   if (await isStored()) return 'commits'
   return status === 'rejected' ? 'rejects' : 'rolls back'
 }
 
-export type Column =
+export type CallbackScenario =
   | 'a statement after the rollback'
   | 'a statement after the commit'
   | 'a late statement with a callback'
@@ -48,7 +51,7 @@ export type Column =
  * What the caller sees, and how many rows are stored. The caller of a late statement is the branch that sends it. A
  * column that does not apply has no cell.
  */
-export type Cells = Partial<Record<Column, `${'resolves' | 'rejects'}, stores ${number}${'' | ', warns'}`>>
+export type Cells = Partial<Record<CallbackScenario, `${'resolves' | 'rejects'}, stores ${number}${'' | ', warns'}`>>
 
 const PG: Cells = {
   'a statement after the rollback': 'rejects, stores 0',
@@ -89,7 +92,7 @@ const POSTGRES_JS_3: Cells = {
 }
 
 /** The further columns. docs/reference/fences.md explains each cell that stores a write without the fence. */
-export const CALLBACK_CELLS: Readonly<Record<string, Cells>> = {
+export const CALLBACK_OUTCOMES: Readonly<Record<string, Cells>> = {
   'fence.transaction on pg': PG,
   'fence.transaction on postgres.js 3': POSTGRES_JS_3,
   'fence.transaction on postgres.js 4': POSTGRES_JS,

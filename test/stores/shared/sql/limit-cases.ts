@@ -4,16 +4,16 @@ import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { realSleep, waitUntil } from '../../../servers/waiting.js'
-import { continueLeases } from './version-1.js'
+import { expectGoldenLeasesUsable } from './version-1.js'
 
 type Store = LeaseStore & { install(): Promise<void>; prune(options: { olderThanMs: number }): Promise<number> }
 
 /** A new database with the contents of golden/version-1.sql. */
 export interface Version1Database {
-  store(options?: { migrate: boolean }): Store
+  createStore(options?: { migrate: boolean }): Store
   /** A store whose user has only the rights that version 1 needed to use the tables. */
-  restrictedStore(): Promise<Store>
-  rows(sql: string): Promise<unknown[]>
+  createRestrictedStore(): Promise<Store>
+  queryRows(sql: string): Promise<unknown[]>
   /** Revokes the key `k` as version 1 does. */
   revoke(force: boolean): Promise<unknown>
 }
@@ -25,42 +25,42 @@ const acquire = async (store: Store, claim: string, more: object = {}) =>
   (await store.acquire({ ...lease(claim), ...more })).is
 const holders = async (store: Store) => (await store.inspect('k'))?.holders?.map(({ claim }) => claim)
 
-export function limitCases(open: () => Promise<Version1Database>): void {
-  const version = (database: Version1Database) => database.rows('select version from holdfast_lease_meta')
+export function defineLimitTests(open: () => Promise<Version1Database>): void {
+  const version = (database: Version1Database) => database.queryRows('select version from holdfast_lease_meta')
 
   /** A store that has found version 1, and so goes on calling the functions of the golden file. */
   async function oldStore(database: Version1Database): Promise<Store> {
-    const store = database.store()
+    const store = database.createStore()
     await store.inspect('k')
     return store
   }
 
   it('reading and leases without a limit leave a database at version 1', async () => {
     const database = await open()
-    await continueLeases(database.store())
+    await expectGoldenLeasesUsable(database.createStore())
     expect(await version(database)).toEqual([{ version: 1 }])
-    await expect(database.rows('select * from holdfast_lease_holder')).rejects.toThrow(/exist/)
+    await expect(database.queryRows('select * from holdfast_lease_holder')).rejects.toThrow(/exist/)
   })
 
   it('the first requests with a limit upgrade the database, and its leases and queues go on', async () => {
     const database = await open()
-    const stores = [await oldStore(database), database.store(), database.store()]
+    const stores = [await oldStore(database), database.createStore(), database.createStore()]
     const answers = await Promise.all(stores.map((store, i) => acquire(store, `claim ${i}`, { limit: 2 })))
     expect(answers.sort()).toEqual(['granted', 'granted', 'held'])
     expect(await version(database)).toEqual([{ version: 2 }])
-    await database.rows("delete from holdfast_lease where holder like 'claim %'")
-    await continueLeases(database.store({ migrate: false }))
+    await database.queryRows("delete from holdfast_lease where holder like 'claim %'")
+    await expectGoldenLeasesUsable(database.createStore({ migrate: false }))
   })
 
   it('a store that may not upgrade refuses a limit with advice, and keeps granting other leases', async () => {
     const database = await open()
-    const [manual, restricted] = [database.store({ migrate: false }), await database.restrictedStore()]
+    const [manual, restricted] = [database.createStore({ migrate: false }), await database.createRestrictedStore()]
     for (const [i, store] of [manual, restricted].entries()) {
       const advice = { permanent: true, outcome: 'none', message: expect.stringMatching(/limit needs.*Schema\(\)/) }
       await expect(acquire(store, 'a', { limit: 2 })).rejects.toMatchObject(advice)
       expect(await acquire(store, 'a', { key: `plain ${i}` })).toBe('granted')
     }
-    await database.store().install()
+    await database.createStore().install()
     expect(await acquire(manual, 'a', { limit: 2 })).toBe('granted')
     expect(await restricted.inspect('plain 1')).toMatchObject({ state: 'held' })
     expect(await restricted.release({ ...lease('a'), key: 'plain 1' })).toEqual({ is: 'released' })
@@ -70,7 +70,7 @@ export function limitCases(open: () => Promise<Version1Database>): void {
 
   it('version 1 gets a key only after its last holder with a limit, and keeps its place in the queue', async () => {
     const database = await open()
-    const [old, store] = [await oldStore(database), database.store()]
+    const [old, store] = [await oldStore(database), database.createStore()]
     await acquire(store, 'long', { limit: 3 })
     await acquire(store, 'first', { limit: 3 })
     await acquire(store, 'short', { limit: 3, ttlMs: 1 })
@@ -91,7 +91,7 @@ export function limitCases(open: () => Promise<Version1Database>): void {
 
   it('a revocation by version 1 reaches all current holders, and no later one', async () => {
     const database = await open()
-    const store = database.store()
+    const store = database.createStore()
     await acquire(store, 'a', { limit: 2 })
     await database.revoke(false)
     await acquire(store, 'b', { limit: 2 })
@@ -106,7 +106,7 @@ export function limitCases(open: () => Promise<Version1Database>): void {
     const database = await open()
     const old = () => oldStore(database)
     const [inspecting, listing, renewing, revoking, releasing] = await Promise.all([old(), old(), old(), old(), old()])
-    await acquire(database.store(), 'a', { limit: 2 })
+    await acquire(database.createStore(), 'a', { limit: 2 })
     const record = { holders: [{ claim: 'a' }] }
     expect(await inspecting.inspect('k')).toMatchObject(record)
     expect((await listing.list({ prefix: 'k' })[Symbol.asyncIterator]().next()).value).toMatchObject(record)
@@ -117,16 +117,16 @@ export function limitCases(open: () => Promise<Version1Database>): void {
 
   it('pruning deletes the rows of expired holders with their key, and keeps the others', async () => {
     const database = await open()
-    const store = database.store()
+    const store = database.createStore()
     await acquire(store, 'kept', { limit: 2 })
     await acquire(store, 'crashed', { key: 'unused', limit: 3, ttlMs: 1 })
     await waitUntil('the lease has expired', async () => (await store.inspect('unused'))?.state === 'free')
     await store.prune({ olderThanMs: 0 })
-    expect(await database.rows('select max_holders from holdfast_lease_holder')).toEqual([{ max_holders: 2 }])
+    expect(await database.queryRows('select max_holders from holdfast_lease_holder')).toEqual([{ max_holders: 2 }])
   })
 
   it('one call renews a hundred holders of a key, and their releases free it', async () => {
-    const store = (await open()).store()
+    const store = (await open()).createStore()
     const all = Array.from({ length: 100 }, (_, i) => lease(`reader ${i}`))
     for (const { claim } of all) await acquire(store, claim, { limit: 100 })
     expect(await acquire(store, 'one more', { limit: 1_000 })).toBe('held')
@@ -137,8 +137,8 @@ export function limitCases(open: () => Promise<Version1Database>): void {
 
   it('clients with a limit of 3 never exceed it, and never overlap with a writer of version 1', async () => {
     const database = await open()
-    const stores = [await oldStore(database), database.store(), database.store(), database.store()]
-    await database.store().install()
+    const stores = [await oldStore(database), database.createStore(), database.createStore(), database.createStore()]
+    await database.createStore().install()
     let taken = 0
     let most = 0
     await Promise.all(

@@ -3,10 +3,10 @@ import { inspect } from 'node:util'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { waitUntil } from '../../../servers/waiting.js'
 
-export interface Server {
+export interface SqlConnector {
   /** Opens a connection of pg or mysql2, which is closed after the test. */
   connect(): Promise<{ query(sql: string): Promise<unknown> }>
-  rowsOf(sql: string): Promise<unknown[]>
+  queryRows(sql: string): Promise<unknown[]>
 }
 
 const LOCKS = {
@@ -29,21 +29,21 @@ const LOCKS = {
 const ROW_WAITS = "SHOW GLOBAL STATUS WHERE Variable_name = 'Innodb_row_lock_current_waits' AND Value > 0"
 export const isDeadlock = (error: unknown) => /deadlock/i.test(inspect(error))
 
-export const insert = (id: string): string => `insert into notes values ('${id}')`
+export const insertNoteSql = (id: string): string => `insert into notes values ('${id}')`
 
 let names = 0
-export const fresh = () => `note ${++names}`
-export const freshGrant = (): Grant => ({ key: fresh(), token: 1, claim: 'old', holder: 'a test' })
+export const uniqueName = () => `note ${++names}`
+export const makeUniqueGrant = (): Grant => ({ key: uniqueName(), token: 1, claim: 'old', holder: 'a test' })
 
-export function lockWaits(engine: 'postgres' | 'mysql', server: Server) {
+export function createLockWaitHelpers(engine: 'postgres' | 'mysql', server: SqlConnector) {
   const { lock, unlock, sessions, waiting } = LOCKS[engine]
   const sessionIs = (state: string) =>
     waitUntil(`a session in the state "${state}"`, async () =>
-      JSON.stringify(await server.rowsOf(sessions)).includes(`"${state}"`),
+      JSON.stringify(await server.queryRows(sessions)).includes(`"${state}"`),
     )
   return {
     sessionIs,
-    has: async (id: string) => (await server.rowsOf(`select 1 from notes where id = '${id}'`)).length > 0,
+    hasNote: async (id: string) => (await server.queryRows(`select 1 from notes where id = '${id}'`)).length > 0,
 
     /** The returned function calls `interrupt` once a statement waits for the lock, and then unlocks. */
     async lockTable(table: string): Promise<(interrupt: () => unknown) => Promise<void>> {
@@ -57,15 +57,15 @@ export function lockWaits(engine: 'postgres' | 'mysql', server: Server) {
     },
 
     /** Opens a transaction that survives a deadlock, because InnoDB rolls back the one that has written less. */
-    async heavyRival(sql: string) {
+    async beginHeavyTransaction(sql: string) {
       const rival = await server.connect()
       await rival.query('begin')
-      await rival.query(insert(Array.from({ length: 200 }, fresh).join("'), ('")))
+      await rival.query(insertNoteSql(Array.from({ length: 200 }, uniqueName).join("'), ('")))
       await rival.query(sql)
       return rival
     },
 
-    statementWaits: () =>
-      waitUntil('a statement waits for a row', async () => (await server.rowsOf(ROW_WAITS)).length > 0),
+    waitForRowLockWait: () =>
+      waitUntil('a statement waits for a row', async () => (await server.queryRows(ROW_WAITS)).length > 0),
   }
 }

@@ -17,15 +17,19 @@ const COMMANDS = {
   'dropSchema of TypeORM': ['typeorm-sync.mjs', 'dropSchema'],
 }
 
-export type Tool = keyof typeof COMMANDS
+export type MigrationTool = keyof typeof COMMANDS
 
-export const TOOLS = Object.keys(COMMANDS) as Tool[]
+export const MIGRATION_TOOLS = Object.keys(COMMANDS) as MigrationTool[]
 
 /** The setting of drizzle-kit that leaves Holdfast's tables alone. */
-export const FILTERED = { TABLES_FILTER: '!holdfast_*' }
+export const IGNORE_HOLDFAST_TABLES = { TABLES_FILTER: '!holdfast_*' }
 
 /** The scheme of the URL selects the engine: `postgres:`, `mysql:` or `file:`. Returns the tool's output. */
-export async function migrate(tool: Tool, DATABASE_URL: string, settings: object = {}): Promise<string> {
+export async function runMigrationTool(
+  tool: MigrationTool,
+  DATABASE_URL: string,
+  settings: object = {},
+): Promise<string> {
   const MIGRATIONS = mkdtempSync(join(tmpdir(), 'holdfast-migrations-'))
   onTestFinished(() => rmSync(MIGRATIONS, { recursive: true }))
   const { OFFLINE } = await import(new URL('prisma/environment.mjs', ORMS_FOLDER).href)

@@ -2,20 +2,20 @@
 
 import type { OrmObject, SqlEngine } from '../../../../src/stores/shared/sql/orms.js'
 import type { SynchronousDrizzle } from '../../../../src/stores/sqlite/driver/orm.js'
-import type { LIBRARIES, Library, Recipes } from '../../../cache/write/ambient-library.js'
+import type { AdapterFactories, AMBIENT_LIBRARIES, AmbientLibrary } from '../../../cache/write/ambient-library.js'
 
 export const ORMS = ['Prisma', 'Drizzle', 'TypeORM', 'Sequelize', 'Kysely', 'Knex', 'MikroORM'] as const
-export const ONLY_ON_POSTGRES = [
+export const POSTGRES_ONLY_ORMS = [
   'Drizzle on postgres.js',
   'Drizzle on postgres.js 4',
   'TypeORM with a QueryRunner',
 ] as const
 /** The newest majors on Postgres, which are installed in test/clients/latest. Drizzle 1 also opens MySQL. */
-export const LATEST = ['Prisma 8', 'Drizzle 1', 'Drizzle 1 on postgres.js'] as const
+export const LATEST_ORMS = ['Prisma 8', 'Drizzle 1', 'Drizzle 1 on postgres.js'] as const
 /** `Prisma` is version 6. Version 7 is installed with the adapters for Postgres and MySQL. */
-export type OrmName = (typeof ORMS | typeof ONLY_ON_POSTGRES | typeof LATEST)[number] | 'Prisma 7'
+export type OrmName = (typeof ORMS | typeof POSTGRES_ONLY_ORMS | typeof LATEST_ORMS)[number] | 'Prisma 7'
 
-export interface Place {
+export interface OrmOptions {
   readonly engine: SqlEngine
   /** For SQLite, the path of the file. */
   readonly url: string
@@ -26,7 +26,7 @@ export interface Place {
 }
 
 /** `write` inserts a row into `notes`, with the ORM's own methods. */
-export interface Opened {
+export interface OpenedOrm {
   readonly db: OrmObject
   transaction<T>(work: (tx: OrmObject, write: (id: string) => PromiseLike<unknown>) => Promise<T>): Promise<T>
   /** Nests a transaction in `tx`. Missing if the ORM has no method for that. */
@@ -34,28 +34,28 @@ export interface Opened {
   close(): unknown
 }
 
-export interface OpenedSynchronously {
+export interface OpenedSyncOrm {
   readonly db: SynchronousDrizzle
   transaction<T>(work: (tx: SynchronousDrizzle, write: (id: string) => unknown) => T): T
   close(): unknown
 }
 
-export type Openers = Record<OrmName, (place: Place) => Opened | Promise<Opened>> & {
+export type OrmOpeners = Record<OrmName, (place: OrmOptions) => OpenedOrm | Promise<OpenedOrm>> & {
   /** Prisma with an extension for row-level security, which runs each statement in a transaction of its own. */
-  prismaWithTenant(place: Place): Opened
-  synchronousDrizzle(path: string): OpenedSynchronously
-  synchronousDrizzle1(path: string): Promise<OpenedSynchronously>
+  prismaWithTenant(place: OrmOptions): OpenedOrm
+  synchronousDrizzle(path: string): OpenedSyncOrm
+  synchronousDrizzle1(path: string): Promise<OpenedSyncOrm>
   /** Drizzle on the `tx` of `fence.transaction`, with pg or mysql2. */
-  drizzleOn(engine: SqlEngine, tx: never): Pick<Opened, 'transaction'> & { write(id: string): PromiseLike<unknown> }
+  drizzleOn(engine: SqlEngine, tx: never): Pick<OpenedOrm, 'transaction'> & { write(id: string): PromiseLike<unknown> }
 }
 
 /** `write` is for a library whose `query` does not send a write the way an application does. */
-type WritingLibrary = Library & { write?(sql: string): Promise<unknown> }
+type WritingLibrary = AmbientLibrary & { write?(sql: string): Promise<unknown> }
 
 /** The libraries of ambient.ts. The cache's guide has no `ambientTransactions` for the last two. */
-export type WritingLibraries = Record<
-  (typeof LIBRARIES)[number],
-  (url: string, recipes: Recipes) => Promise<WritingLibrary>
+export type AmbientLibraries = Record<
+  (typeof AMBIENT_LIBRARIES)[number],
+  (url: string, recipes: AdapterFactories) => Promise<WritingLibrary>
 > &
   Record<
     `nestjs-cls with ${'Prisma' | 'Drizzle'}`,
@@ -80,12 +80,12 @@ export const PRISMA_TIMEOUT_MS = 179_000
 export const ORMS_FOLDER = new URL('../../../clients/orms/', import.meta.url)
 export const LATEST_FOLDER = new URL('../latest/', ORMS_FOLDER)
 
-export const loadOrms = async (): Promise<Openers> => (await import(new URL('open.ts', ORMS_FOLDER).href)).openers
+export const loadOrms = async (): Promise<OrmOpeners> => (await import(new URL('open.ts', ORMS_FOLDER).href)).openers
 
 export const loadCounters = async (): Promise<Counters> =>
   (await import(new URL('counters.ts', ORMS_FOLDER).href)).counters
 
-export const loadLibraries = async (): Promise<WritingLibraries> =>
+export const loadAmbientLibraries = async (): Promise<AmbientLibraries> =>
   (await import(new URL('ambient.ts', ORMS_FOLDER).href)).libraries
 
 export const MIGRATORS = ['Knex', 'Drizzle on pg', 'Drizzle on a postgres.js 3 pool'] as const

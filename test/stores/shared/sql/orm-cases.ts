@@ -6,9 +6,9 @@ import type { TransactionRecords } from '../../../../src/idempotency/contract.js
 import { KeyReusedError, onceInTransaction } from '../../../../src/idempotency/index.js'
 import type { Grant, LeaseStore } from '../../../../src/protocol/contract.js'
 import type { OrmObject } from '../../../../src/stores/shared/sql/orms.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { OLD_TOKEN, OLDER_THAN_A_WEEK, RECENT_TOKEN } from '../../../fence/prune-cases.js'
-import { loadOrms, type Opened, type OrmName, type Place } from './opened-orm.js'
+import { loadOrms, type OpenedOrm, type OrmName, type OrmOptions } from './opened-orm.js'
 
 interface Fence {
   install(db: OrmObject): Promise<void>
@@ -18,21 +18,21 @@ interface Fence {
   whileHeld?(tx: OrmObject, grant: Grant): Promise<void>
 }
 
-export interface Subject {
-  place(): Place
-  fence(table: string): Fence
-  records(table: string): TransactionRecords<OrmObject>
-  store(client: never): unknown
+export interface OrmSubject {
+  ormOptions(): OrmOptions
+  createFence(table: string): Fence
+  createRecords(table: string): TransactionRecords<OrmObject>
+  createStore(client: never): unknown
   /** The store in the same database, for an engine with `whileHeld`. */
   leases?(): LeaseStore
   /** Whether `notes` has this row, as another connection sees it. */
-  has(id: string): Promise<boolean>
+  hasNote(id: string): Promise<boolean>
 }
 
 /** As big as the tokens of real stores. */
 const TOKEN = 1_800_000_000_000_001
 
-export const reasonOf = async (call: () => unknown): Promise<Error> => {
+export const expectRejection = async (call: () => unknown): Promise<Error> => {
   try {
     await call()
   } catch (error) {
@@ -41,7 +41,7 @@ export const reasonOf = async (call: () => unknown): Promise<Error> => {
   throw new Error('the call should have failed')
 }
 
-export function ormCases(names: readonly OrmName[], subject: Subject): void {
+export function defineOrmTests(names: readonly OrmName[], subject: OrmSubject): void {
   describe.each(names.map((name, i) => ({ name, i })))('$name', ({ name, i }) => {
     const product = name === 'Prisma 8' ? name : name.split(' ')[0]
     const id = (what: string) => `${what} ${i}`
@@ -52,11 +52,11 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
       token,
       holder: claim,
     })
-    const fence = subject.fence(`fence_${i}`)
-    let orm: Opened
+    const fence = subject.createFence(`fence_${i}`)
+    let orm: OpenedOrm
 
     beforeAll(async () => {
-      orm = await (await loadOrms())[name](subject.place())
+      orm = await (await loadOrms())[name](subject.ormOptions())
       await fence.install(orm.db)
       await fence.install(orm.db)
     })
@@ -72,13 +72,13 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
     it(`a stale token rolls back the writes of ${name}, and the newest holder goes on writing`, async () => {
       await writeUnder(grant('a', 'first', TOKEN), 'first')
       await writeUnder([grant('a', 'second', TOKEN + 1), grant('b', 'second', 1)], 'second')
-      const late = await reasonOf(() => writeUnder(grant('a', 'first', TOKEN), 'late'))
+      const late = await expectRejection(() => writeUnder(grant('a', 'first', TOKEN), 'late'))
       expect(late).toBeInstanceOf(StaleTokenError)
       expect(late).toMatchObject({ resource: grant('a', '', 0).key, token: TOKEN, admitted: TOKEN + 1 })
       await expect(writeUnder(grant('a', 'other', TOKEN + 1), 'other')).rejects.toBeInstanceOf(StaleTokenError)
       await writeUnder(grant('a', 'second', TOKEN + 1), 'again')
       const rows = ['first', 'second', 'late', 'other', 'again']
-      expect(await Promise.all(rows.map((row) => subject.has(id(row))))).toEqual([true, true, false, false, true])
+      expect(await Promise.all(rows.map((row) => subject.hasNote(id(row))))).toEqual([true, true, false, false, true])
     })
 
     it(`prune deletes and counts old resources through ${name}`, async () => {
@@ -88,7 +88,7 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
       expect(await fence.prune(orm.db, { ...OLDER_THAN_A_WEEK, prefix })).toBe(2)
       await writeUnder(order(OLD_TOKEN - 1, 0), 'pruned')
       await expect(writeUnder(order(OLD_TOKEN, 2), 'kept')).rejects.toBeInstanceOf(StaleTokenError)
-      expect(await subject.fence('never_installed').prune(orm.db, OLDER_THAN_A_WEEK)).toBe(0)
+      expect(await subject.createFence('never_installed').prune(orm.db, OLDER_THAN_A_WEEK)).toBe(0)
     })
 
     it(`an admission is rolled back with the transaction of ${name}`, async () => {
@@ -101,14 +101,14 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
     })
 
     it(`${name} itself is refused as a transaction, with the reason`, async () => {
-      const records = subject.records(`never_${i}`)
+      const records = subject.createRecords(`never_${i}`)
       const calls = [
         () => fence.admit(orm.db, grant('e', 'second', 2)),
         () => onceInTransaction(orm.db, records, { key: 'k', fingerprint: 'f' }, () => 1),
         ...(fence.whileHeld ? [() => fence.whileHeld?.(orm.db, grant('e', 'second', 2))] : []),
       ]
       for (const call of calls) {
-        const error = await reasonOf(call)
+        const error = await expectRejection(call)
         expect(error).toBeInstanceOf(InvalidArgumentError)
         expect(error.message).toMatch(new RegExp(`open transaction of ${product}, the tx of .* protects nothing`))
       }
@@ -117,23 +117,25 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
 
     it(`a transaction of ${name} that has ended admits nothing`, async () => {
       const { ended } = await orm.transaction(async (tx) => ({ ended: tx }))
-      await reasonOf(() => fence.admit(ended, grant('f', 'second', 2)))
+      await expectRejection(() => fence.admit(ended, grant('f', 'second', 2)))
       // Outside a transaction, the check on Postgres may raise the token before it rejects.
-      const mayRaise = subject.place().engine === 'postgres'
+      const mayRaise = subject.ormOptions().engine === 'postgres'
       await writeUnder(mayRaise ? grant('f', 'second', 2) : grant('f', 'first', 1), 'after the end')
     })
 
     it(`without the fence's table, the error names fence.install and ${name} commits nothing`, async () => {
       for (const attempt of ['no table', 'still no table']) {
-        const error = await reasonOf(() => writeUnder(grant('g', 'first', 1), attempt, subject.fence('no_fence')))
+        const error = await expectRejection(() =>
+          writeUnder(grant('g', 'first', 1), attempt, subject.createFence('no_fence')),
+        )
         expect(error).toBeInstanceOf(StoreError)
         expect(error.message).toContain('fence.install(')
-        expect(await subject.has(id(attempt))).toBe(false)
+        expect(await subject.hasNote(id(attempt))).toBe(false)
       }
     })
 
     it(`onceInTransaction commits its record with the writes of ${name}, or neither`, async () => {
-      const records = subject.records(`records_${i}`)
+      const records = subject.createRecords(`records_${i}`)
       const printed = captureWarnings()
       const result = { text: "it's ? and $1 \\ 🙂", n: TOKEN }
       const run = (row: string, { fails = false, fingerprint = 'f' } = {}) =>
@@ -150,14 +152,14 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
       expect(await run('repeated')).toEqual({ ...result, row: 'paid' })
       await expect(run('reused', { fingerprint: 'g' })).rejects.toBeInstanceOf(KeyReusedError)
       const rows = ['undone', 'paid', 'repeated', 'reused']
-      expect(await Promise.all(rows.map((row) => subject.has(id(row))))).toEqual([false, true, false, false])
+      expect(await Promise.all(rows.map((row) => subject.hasNote(id(row))))).toEqual([false, true, false, false])
       expect(printed).toEqual([])
     })
 
     it(`a store and fence.transaction refuse ${name} at once, and show the line to write`, async () => {
       const line = new RegExp(`not ${product}: pass .*(new pg.Pool\\(|createPool\\(|path: )`)
-      expect(() => subject.store(orm.db as never)).toThrow(line)
-      const error = await reasonOf(() => fence.transaction(orm.db as never, grant('h', 'first', 1)))
+      expect(() => subject.createStore(orm.db as never)).toThrow(line)
+      const error = await expectRejection(() => fence.transaction(orm.db as never, grant('h', 'first', 1)))
       expect(error.message).toMatch(new RegExp(`not to ${product}: open the transaction with .*fence.admit`))
     })
 
@@ -181,7 +183,7 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
       await store.release(first)
       await acquire('second')
       await expect(writeWhileHeld(first, 'lost')).rejects.toBeInstanceOf(LeaseLostError)
-      expect([await subject.has(id('held')), await subject.has(id('lost'))]).toEqual([true, false])
+      expect([await subject.hasNote(id('held')), await subject.hasNote(id('lost'))]).toEqual([true, false])
     })
   })
 }

@@ -1,10 +1,10 @@
 // `guardPrisma` on a real server: no write outlives a rollback, and Prisma's ordinary transactions keep working.
 import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { captureWarnings } from '../../../core/printed.js'
-import type { Subject } from './late-statements.js'
-import { fresh, freshGrant, insert, isDeadlock, lockWaits } from './lock-waits.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
+import type { LateStatementSubject } from './late-statements.js'
+import { createLockWaitHelpers, insertNoteSql, isDeadlock, makeUniqueGrant, uniqueName } from './lock-waits.js'
 import { loadOrms, PRISMA_TIMEOUT_MS } from './opened-orm.js'
-import { nestedWrite, PRISMAS, type Prisma, TABLES } from './prisma.js'
+import { NESTED_WRITE_TABLES, PRISMA_VERSIONS, type Prisma, runNestedWrite } from './prisma.js'
 
 const CLOSED = { name: 'PrismaClientKnownRequestError', code: 'P2028' }
 const write = (tx: Prisma, id: string): Promise<unknown> => tx.notes.create({ data: { id } })
@@ -12,33 +12,40 @@ const run = (tx: Prisma, sql: string): Promise<unknown> => tx.$executeRawUnsafe(
 const errorOf = (promise: Promise<unknown>) => promise.catch((error: unknown) => error)
 let tokens = 0
 
-export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject): void {
-  const { has, lockTable, heavyRival, statementWaits, sessionIs } = lockWaits(engine, subject)
-  const partsOf = async (token: number) => (await subject.rowsOf(`select 1 from writes where token = ${token}`)).length
+export function definePrismaGuardTests(engine: 'postgres' | 'mysql', subject: LateStatementSubject): void {
+  const {
+    hasNote: has,
+    lockTable,
+    beginHeavyTransaction: heavyRival,
+    waitForRowLockWait: statementWaits,
+    sessionIs,
+  } = createLockWaitHelpers(engine, subject)
+  const partsOf = async (token: number) =>
+    (await subject.queryRows(`select 1 from writes where token = ${token}`)).length
   const fenced = (db: Prisma, work: (tx: Prisma) => Promise<unknown>): Promise<unknown> =>
-    db.$transaction((tx: never) => subject.fence.admit(tx, freshGrant()).then(() => work(tx)))
+    db.$transaction((tx: never) => subject.fence.admit(tx, makeUniqueGrant()).then(() => work(tx)))
 
   beforeAll(async () => {
-    for (const sql of TABLES[engine]) await subject.rowsOf(sql)
+    for (const sql of NESTED_WRITE_TABLES[engine]) await subject.queryRows(sql)
   })
 
-  describe.each(PRISMAS)('guardPrisma with %s', (name) => {
+  describe.each(PRISMA_VERSIONS)('guardPrisma with %s', (name) => {
     let guarded: Prisma
     let unguarded: Prisma
     beforeAll(async () => {
       const open = (await loadOrms())[name]
-      guarded = (await open({ ...subject.place(), poolSize: 1 })).db
-      unguarded = (await open({ ...subject.place(), isUnguarded: true })).db
+      guarded = (await open({ ...subject.ormOptions(), poolSize: 1 })).db
+      unguarded = (await open({ ...subject.ormOptions(), isUnguarded: true })).db
     })
     // The pool has one connection, so this hangs if a test has leaked it.
-    afterEach(() => guarded.$transaction((tx: Prisma) => write(tx, fresh())))
+    afterEach(() => guarded.$transaction((tx: Prisma) => write(tx, uniqueName())))
     afterAll(() => Promise.all([guarded.$disconnect(), unguarded.$disconnect()]))
 
     async function timeOutNestedWrite(db: Prisma): Promise<number> {
       const timers = vi.spyOn(globalThis, 'setTimeout')
       onTestFinished(() => timers.mockRestore())
       const [token, whileBlocked] = [++tokens, await lockTable('writes')]
-      const failed = errorOf(fenced(db, (tx) => nestedWrite(tx, token)))
+      const failed = errorOf(fenced(db, (tx) => runNestedWrite(tx, token)))
       await whileBlocked(() => timers.mock.calls.findLast(([, ms]) => ms === PRISMA_TIMEOUT_MS)?.[0]())
       const error = await failed
       if (db === guarded) expect(error).toMatchObject(CLOSED)
@@ -52,7 +59,7 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
 
     it('the rest of a nested write rejects after $disconnect()', async () => {
       const [token, whileBlocked] = [++tokens, await lockTable('writes')]
-      const failed = errorOf(fenced(guarded, (tx) => nestedWrite(tx, token)))
+      const failed = errorOf(fenced(guarded, (tx) => runNestedWrite(tx, token)))
       let disconnected: unknown
       await whileBlocked(() => {
         disconnected = guarded.$disconnect()
@@ -62,8 +69,8 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
     })
 
     it('nested writes, batches and extensions commit', async () => {
-      const [token, first, second] = [++tokens, fresh(), fresh()]
-      await nestedWrite(guarded.$extends({}), token)
+      const [token, first, second] = [++tokens, uniqueName(), uniqueName()]
+      await runNestedWrite(guarded.$extends({}), token)
       await guarded.$transaction([write(guarded, first), write(guarded, second)])
       expect([await partsOf(token), await has(first), await has(second)]).toEqual([3, true, true])
     })
@@ -71,7 +78,7 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
     it.each(['rollback;', "ROLLBACK /*app='shop'*/"])(
       'a dry run that sends %j resolves, and a write after that rejects',
       async (sql) => {
-        const id = fresh()
+        const id = uniqueName()
         await fenced(guarded, async (tx) => {
           await write(tx, id)
           await run(tx, sql)
@@ -103,11 +110,11 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
     })
 
     it('a rollback to a savepoint leaves the transaction open', async () => {
-      const [undone, kept] = [fresh(), fresh()]
+      const [undone, kept] = [uniqueName(), uniqueName()]
       await fenced(guarded, async (tx) => {
         if (name === 'Prisma 7') {
           await errorOf(tx.$transaction((inner: Prisma) => write(inner, undone).then(() => write(inner, undone))))
-        } else for (const sql of ['SAVEPOINT a', insert(undone), 'ROLLBACK TO a']) await run(tx, sql)
+        } else for (const sql of ['SAVEPOINT a', insertNoteSql(undone), 'ROLLBACK TO a']) await run(tx, sql)
         await write(tx, kept)
       })
       expect([await has(undone), await has(kept)]).toEqual([false, true])
@@ -121,7 +128,7 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
           : (await import('../../../../src/stores/mysql/fence/fence.js')).mysqlFence()
       const [printed, counts] = [captureWarnings(), [] as number[]]
       for (const db of [guarded, guarded.$extends({}), unguarded.$extends({}), unguarded]) {
-        await errorOf(db.$transaction((tx: Prisma) => fence[method](tx, freshGrant())))
+        await errorOf(db.$transaction((tx: Prisma) => fence[method](tx, makeUniqueGrant())))
         counts.push(printed.filter((text) => /^HOLDFAST_UNGUARDED_PRISMA: .*guardPrisma/.test(text)).length)
       }
       expect(counts).toEqual([0, 0, 1, 1])
@@ -139,29 +146,29 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
 
     /** Makes `tx` the victim of a deadlock, and catches the error. */
     async function catchDeadlock(tx: Prisma): Promise<void> {
-      const [mine, theirs] = [fresh(), fresh()]
-      const rival = await heavyRival(insert(theirs))
+      const [mine, theirs] = [uniqueName(), uniqueName()]
+      const rival = await heavyRival(insertNoteSql(theirs))
       await write(tx, mine)
       const failed = errorOf(write(tx, theirs))
       await statementWaits()
-      await rival.query(insert(mine))
+      await rival.query(insertNoteSql(mine))
       expect(await failed).toMatchObject({ code: 'P2034' })
       await rival.query('rollback')
     }
 
     it('after a caught deadlock, a nested write commits without the guard', async () => {
       const token = ++tokens
-      await fenced(unguarded, (tx) => catchDeadlock(tx).then(() => nestedWrite(tx, token)))
+      await fenced(unguarded, (tx) => catchDeadlock(tx).then(() => runNestedWrite(tx, token)))
       expect(await partsOf(token)).toBe(3)
     })
 
     it('after a caught deadlock, writes and the commit reject, and the clean-up passes', async () => {
-      const [token, lock] = [++tokens, fresh()]
+      const [token, lock] = [++tokens, uniqueName()]
       const error = await errorOf(
         fenced(guarded, async (tx) => {
           for (const sql of ['set foreign_key_checks = 0', `do get_lock('${lock}', 0)`]) await run(tx, sql)
           await catchDeadlock(tx)
-          await expect(nestedWrite(tx, token)).rejects.toMatchObject({ code: 'P2034' })
+          await expect(runNestedWrite(tx, token)).rejects.toMatchObject({ code: 'P2034' })
           for (const sql of ['set foreign_key_checks = 1', `do release_lock('${lock}')`]) await run(tx, sql)
         }),
       )
@@ -172,7 +179,7 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
     })
 
     it('a transaction commits after a caught deadlock of named locks, or a duplicate key', async () => {
-      const [mine, theirs, rival] = [fresh(), fresh(), await subject.connect()]
+      const [mine, theirs, rival] = [uniqueName(), uniqueName(), await subject.connect()]
       await rival.query(`do get_lock('${theirs}', 0)`)
       await fenced(guarded, async (tx) => {
         await run(tx, `do get_lock('${mine}', 0)`)

@@ -4,7 +4,7 @@ import pg from 'pg'
 import { expect, it } from 'vitest'
 import { hasRolledBack, isWriteStatement } from '../../../../src/stores/shared/sql/mysql-rollbacks.js'
 import { guardPrisma, warnIfUnguardedPrisma } from '../../../../src/stores/shared/sql/prisma-guard.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 
 class Adapter {
   readonly provider = 'postgres'

@@ -7,7 +7,10 @@ const LEASE = { key: 'report', claim: 'first', holder: 'worker', token: 1, ttlMs
  * Calls each operation, and returns the texts that the store's driver has added to `sent`, under the operation's name.
  * No server answers, so an operation may fail after it has sent its statement.
  */
-export async function statementsOf(store: LeaseStore & { prune(): Promise<number> }, sent: string[]): Promise<string> {
+export async function renderStatements(
+  store: LeaseStore & { prune(): Promise<number> },
+  sent: string[],
+): Promise<string> {
   const operations: Record<string, () => Promise<unknown> | undefined> = {
     acquire: () => store.acquire(LEASE),
     renew: () => store.renew([LEASE]),
@@ -22,10 +25,11 @@ export async function statementsOf(store: LeaseStore & { prune(): Promise<number
   const sections: string[] = []
   for (const [name, run] of Object.entries(operations)) {
     await run()?.catch(() => {})
-    sections.push(`-- ${name}\n${script(sent.splice(0))}`)
+    sections.push(`-- ${name}\n${joinStatements(sent.splice(0))}`)
   }
   await store.close?.()
   return sections.join('\n')
 }
 
-export const script = (statements: readonly string[]): string => statements.map((text) => `${text};\n`).join('\n')
+export const joinStatements = (statements: readonly string[]): string =>
+  statements.map((text) => `${text};\n`).join('\n')

@@ -10,7 +10,7 @@ const PAUSE_MS_MAX = 50
  * A clock on which timeouts fire 10 s late. A store still stops retrying a locked row in time, but waits for the answer
  * to its last attempt, so the outcome is known. `close` waits for a slow pruning pass.
  */
-export function lenientClock(): Clock & { skip(ms: number): void } {
+export function createLenientClock(): Clock & { skip(ms: number): void } {
   let skippedMs = 0
   return {
     ...systemClock,
@@ -23,13 +23,13 @@ export function lenientClock(): Clock & { skip(ms: number): void } {
 }
 
 /** Lets a lease with a long ttl expire now. */
-export async function expire(store: LeaseStore, key: string, claim: string): Promise<void> {
+export async function expireLease(store: LeaseStore, key: string, claim: string): Promise<void> {
   await store.renew([{ key, claim, ttlMs: 1, last: true }])
   await waitUntil('the expiry', async () => (await store.inspect(key))?.state === 'free')
 }
 
 /** The time from the grant of a lease to its latest renewal, by the server's clock. */
-export async function renewedAfterMs(store: LeaseStore, key: string): Promise<number> {
+export async function readRenewedAfterMs(store: LeaseStore, key: string): Promise<number> {
   const { heldMs = 0, remainingMs = 0, ttlMs = 0 } = (await store.inspect(key)) ?? {}
   return heldMs + remainingMs - ttlMs
 }

@@ -7,23 +7,23 @@ import type { LeaseStore } from '../../../../src/index.js'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { connectionAdvice } from '../../../../src/stores/shared/sql/failure.js'
-import { Authority } from '../../../servers/certificates.js'
-import { removeFolder, serverFolder, serverUser } from '../../../servers/folders.js'
+import { CertificateAuthority } from '../../../servers/certificates.js'
+import { createServerFolder, removeFolder, serverUser } from '../../../servers/folders.js'
 import { MysqlServer } from '../../../servers/mysql.js'
 import { PostgresServer } from '../../../servers/postgres.js'
 import { clientKinds } from '../../postgres/clients.js'
-import { errorOf, makeAcquireRequest } from '../../postgres/harness.js'
+import { captureError, makeAcquireRequest } from '../../postgres/harness.js'
 
 const UNTRUSTED = { outcome: 'none', permanent: false, message: expect.stringContaining('NODE_EXTRA_CA_CERTS') }
 
-let authority: Authority
+let authority: CertificateAuthority
 let folder: string
 let postgres: PostgresServer
 let mysql: MysqlServer
 
 beforeAll(async () => {
-  authority = new Authority()
-  folder = serverFolder('tls', serverUser())
+  authority = new CertificateAuthority()
+  folder = createServerFolder('tls', serverUser())
   const { cert, key } = authority.issueInto(folder)
   const hba = join(folder, 'pg_hba.conf')
   writeFileSync(hba, 'local all all trust\nhost all postgres all trust\nhostssl all app all trust\n')
@@ -41,7 +41,7 @@ afterAll(async () => {
 })
 
 const failureOf = (store: LeaseStore) =>
-  errorOf(store.acquire(makeAcquireRequest('report', 'a'), { timeoutMs: 60_000 })).finally(() => store.close())
+  captureError(store.acquire(makeAcquireRequest('report', 'a'), { timeoutMs: 60_000 })).finally(() => store.close())
 
 describe.each(clientKinds)('Postgres through $name', ({ open }) => {
   function failureAt(url: string) {

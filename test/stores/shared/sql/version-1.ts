@@ -7,16 +7,16 @@ import type { Grant, LeaseStore } from '../../../../src/protocol/contract.js'
 const HOUR_MS = 3_600_000
 
 /** The grant that the fence has admitted last. Its lease is still held. */
-export async function storedGrant(store: LeaseStore): Promise<Grant> {
+export async function readGoldenGrant(store: LeaseStore): Promise<Grant> {
   const { token = 0 } = (await store.inspect('held')) ?? {}
   return { key: 'held', token, claim: 'holder', holder: 'host:holder' }
 }
 
-export async function continueLeases(store: LeaseStore): Promise<void> {
+export async function expectGoldenLeasesUsable(store: LeaseStore): Promise<void> {
   const acquire = (key: string, claim: string) =>
     store.acquire({ key, claim, holder: 'new', ttlMs: HOUR_MS }, { timeoutMs: 20_000 })
   const renew = (key: string) => store.renew([{ key, claim: 'holder', ttlMs: HOUR_MS }])
-  const grant = await storedGrant(store)
+  const grant = await readGoldenGrant(store)
 
   expect(await store.inspect('held')).toMatchObject({
     state: 'held',
@@ -44,7 +44,7 @@ export async function continueLeases(store: LeaseStore): Promise<void> {
   expect(await acquire('free', 'new')).toMatchObject({ is: 'granted' })
 }
 
-export async function continueRecords(records: Records): Promise<void> {
+export async function expectGoldenRecordsUsable(records: Records): Promise<void> {
   const begin = (key: string, more: Partial<BeginRequest> = {}) => {
     const times = { ttlMs: HOUR_MS, retentionMs: HOUR_MS }
     return records.begin({ key, claim: 'new', fingerprint: 'h1-a', holder: 'new', takeOver: false, ...times, ...more })

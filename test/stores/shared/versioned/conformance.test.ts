@@ -4,10 +4,10 @@ import { KEY_BYTES_MAX } from '../../../../src/core/keys.js'
 import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
 import { runConformance, seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 
 runConformance({
-  cases: ownConformance,
+  cases: extendedConformance,
   describe,
   it,
   name: 'observed expiry',

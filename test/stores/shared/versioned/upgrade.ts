@@ -9,11 +9,11 @@ interface Expected extends Pick<LeaseRecord, 'key' | 'state' | 'claim' | 'token'
   readonly ended: readonly string[]
 }
 
-export const sampleOf = <Entry>(store: string): { stored: Entry[]; expected: Expected[] } =>
+export const readGoldenSample = <Entry>(store: string): { stored: Entry[]; expected: Expected[] } =>
   JSON.parse(readFileSync(new URL(`../../${store}/golden/version-1.json`, import.meta.url), 'utf8'))
 
 /** Each lease must be listed and shown, exclude other claims, be renewable, and pass on with a bigger token. */
-export async function expectLeases(store: LeaseStore, expected: readonly Expected[]): Promise<void> {
+export async function expectGoldenLeasesUsable(store: LeaseStore, expected: readonly Expected[]): Promise<void> {
   const listed: string[] = []
   for await (const { key } of store.list({ free: true })) listed.push(key)
   expect(listed.sort()).toEqual(expected.map(({ key }) => key).sort())

@@ -5,7 +5,7 @@ import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
 import { seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
-import { waitingFor } from './signals.js'
+import { countAbortListeners } from './signals.js'
 
 const clock = new VirtualClock()
 const memory = (): MemoryStore => memoryStore({ clock })
@@ -26,7 +26,7 @@ it('the test helper counts listeners and derived signals', () => {
   // Node 24 links a derived signal to its sources only once it has a listener.
   AbortSignal.any([signal, new AbortController().signal]).addEventListener('abort', () => {})
   signal.addEventListener('abort', () => {})
-  expect(waitingFor(signal)).toBe(2)
+  expect(countAbortListeners(signal)).toBe(2)
 })
 
 it.each(Object.entries(stores))('%s: a watch that has ended leaves no listener on its signal', async (_, open) => {
@@ -42,7 +42,7 @@ it.each(Object.entries(stores))('%s: a watch that has ended leaves no listener o
     expect(await next).toMatchObject({ done: false })
     await watching?.return?.()
   }
-  expect(waitingFor(signal)).toBe(0)
+  expect(countAbortListeners(signal)).toBe(0)
   await store.close()
 })
 
@@ -59,7 +59,7 @@ it.each(Object.entries(stores))('%s: a watch ends with its signal, and with the 
     else await store.close()
     await clock.advance(100)
     await watching
-    expect(waitingFor(ending.signal)).toBe(0)
+    expect(countAbortListeners(ending.signal)).toBe(0)
     await store.close()
   }
 })

@@ -4,28 +4,34 @@ import assert from 'node:assert/strict'
 import { StoreError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
-import { type Case, type Fixture, grantOf, longestBlockMs, request } from '../harness.js'
+import {
+  makeAcquireRequest,
+  makeGrant,
+  measureLongestBlockMs,
+  type SqliteCase,
+  type SqliteFixture,
+} from '../harness.js'
 
 /** A call on the fast path that gets BUSY until it times out. */
 const givenUp = (error: unknown) => error instanceof StoreError && error.outcome === 'none'
 
 /** The application has begun a transaction on `db`, while `other` has the write lock. The key `paid` has a result. */
-function lockedShop({ raw }: Fixture) {
+function lockedShop({ connect: raw }: SqliteFixture) {
   const [db, other, fence, records] = [raw(), raw(), sqliteFence(), sqliteTransactionRecords()]
   const calls = {
-    admit: (key: string) => fence.admit(db, grantOf(key, 'a')),
+    admit: (key: string) => fence.admit(db, makeGrant(key, 'a')),
     onceInTransaction: (key: string) => onceInTransaction(db, records, { key, fingerprint: 'f' }, () => 'receipt'),
   }
   db.exec('PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 0; CREATE TABLE orders (id INTEGER)')
-  fence.transaction(db, grantOf('paid', 'a'), () => calls.onceInTransaction('paid'))
+  fence.transaction(db, makeGrant('paid', 'a'), () => calls.onceInTransaction('paid'))
   other.exec('BEGIN IMMEDIATE')
   db.exec('BEGIN')
   return { db, other, calls }
 }
 
-export const busyCases: Case[] = [
+export const busyCases: SqliteCase[] = [
   ...(['admit', 'onceInTransaction'] as const).map(
-    (call): Case => ({
+    (call): SqliteCase => ({
       name: `the application's writes are committed after ${call} has failed as busy`,
       run(fixture) {
         const { db, other, calls } = lockedShop(fixture)
@@ -45,37 +51,37 @@ export const busyCases: Case[] = [
   },
   {
     name: 'G1 a release that follows an acquire refused as busy is committed, as others see and after closing',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
       const other = open()
-      await store.acquire(request('a', 'first'))
+      await store.acquire(makeAcquireRequest('a', 'first'))
       const blocker = raw()
       blocker.exec('BEGIN IMMEDIATE')
-      await assert.rejects(store.acquire(request('b', 'second'), { timeoutMs: 20 }), givenUp)
+      await assert.rejects(store.acquire(makeAcquireRequest('b', 'second'), { timeoutMs: 20 }), givenUp)
       blocker.exec('COMMIT')
-      assert.equal((await store.release(grantOf('a', 'first'))).is, 'released')
+      assert.equal((await store.release(makeGrant('a', 'first'))).is, 'released')
       assert.equal((await other.inspect('a'))?.state, 'free')
       await store.close()
-      assert.equal((await other.acquire(request('a', 'third'))).is, 'granted')
+      assert.equal((await other.acquire(makeAcquireRequest('a', 'third'))).is, 'granted')
     },
   },
   {
     name: 'a grant that follows BUSY errors is committed, so other connections are refused',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
       const other = open()
       const blocker = raw()
       for (let round = 0; round < 5; round++) {
         blocker.exec('BEGIN IMMEDIATE')
         const refused = [
-          store.acquire(request('x', `x${round}`), { timeoutMs: 20 }),
-          store.acquire(request('y', `y${round}`), { timeoutMs: 20 }),
-          store.release(grantOf('z', `z${round}`), { timeoutMs: 20 }),
+          store.acquire(makeAcquireRequest('x', `x${round}`), { timeoutMs: 20 }),
+          store.acquire(makeAcquireRequest('y', `y${round}`), { timeoutMs: 20 }),
+          store.release(makeGrant('z', `z${round}`), { timeoutMs: 20 }),
         ]
         for (const step of refused) await assert.rejects(step, givenUp)
         blocker.exec('COMMIT')
-        assert.equal((await store.acquire(request(`key ${round}`, 'mine'))).is, 'granted')
-        assert.equal((await other.acquire(request(`key ${round}`, 'theirs'))).is, 'held')
+        assert.equal((await store.acquire(makeAcquireRequest(`key ${round}`, 'mine'))).is, 'granted')
+        assert.equal((await other.acquire(makeAcquireRequest(`key ${round}`, 'theirs'))).is, 'held')
       }
       await store.close()
       for (let round = 0; round < 5; round++) assert.equal((await other.inspect(`key ${round}`))?.claim, 'mine')
@@ -83,13 +89,13 @@ export const busyCases: Case[] = [
   },
   {
     name: 'control: the busy handler of SQLite blocks the event loop, and fails a transaction that has read',
-    async run({ open, raw, path }) {
-      await open().acquire(request('k', 'a'))
+    async run({ createStore: open, connect: raw, path }) {
+      await open().acquire(makeAcquireRequest('k', 'a'))
       const blocker = raw()
       const naive = raw(path)
       naive.exec('PRAGMA busy_timeout = 800')
       blocker.exec('BEGIN IMMEDIATE')
-      const blockedMs = await longestBlockMs(async () => {
+      const blockedMs = await measureLongestBlockMs(async () => {
         assert.throws(() => naive.exec('BEGIN IMMEDIATE'))
       })
       blocker.exec('COMMIT')

@@ -2,21 +2,21 @@
 import assert from 'node:assert/strict'
 import { systemClock } from '../../../../src/core/clock.js'
 import { sqliteRecords } from '../../../../src/stores/sqlite/index.js'
-import { type Case, type Fixture, faultyDriver, request } from '../harness.js'
-import { olderProcess } from './release-1.6.js'
+import { createFaultyDriver, makeAcquireRequest, type SqliteCase, type SqliteFixture } from '../harness.js'
+import { createOlderProcess } from './release-1.6.js'
 
 const HOUR_MS = 3_600_000
 const TTL_MS = 30_000
 
-async function setBack({ open, raw, path, Database }: Fixture) {
+async function setBack({ createStore: open, connect: raw, path, Database }: SqliteFixture) {
   let wallMs = 1_800_000_000_000
   const clock = { ...systemClock, wallMs: () => wallMs }
   const [store, db] = [open({ clock }), raw()]
   const statements: string[] = []
-  const Watched = faultyDriver(Database, (sql) => void statements.push(sql))
+  const Watched = createFaultyDriver(Database, (sql) => void statements.push(sql))
   const records = sqliteRecords({ path, Database: Watched, clock, synchronous: 'normal' })
   const acquire = async (key: string, claim: string, limit = 1) =>
-    (await store.acquire(request(key, claim, { ttlMs: TTL_MS, limit }))).is
+    (await store.acquire(makeAcquireRequest(key, claim, { ttlMs: TTL_MS, limit }))).is
   await acquire('earlier', 'a')
   await acquire('dead', 'a')
   await acquire('dead and shared', 'a', 2)
@@ -28,7 +28,7 @@ async function setBack({ open, raw, path, Database }: Fixture) {
     records,
     statements,
     acquire,
-    older: olderProcess(db, clock, TTL_MS),
+    older: createOlderProcess(db, clock, TTL_MS),
     advance: (ms: number) => (wallMs += ms),
     raiseOffset: () => acquire('earlier', 'b'),
     begin: async (key: string, claim: string, retentionMs = TTL_MS) =>
@@ -38,7 +38,7 @@ async function setBack({ open, raw, path, Database }: Fixture) {
   }
 }
 
-const afterStep = (name: string, run: (file: Awaited<ReturnType<typeof setBack>>) => Promise<void>): Case => ({
+const afterStep = (name: string, run: (file: Awaited<ReturnType<typeof setBack>>) => Promise<void>): SqliteCase => ({
   name: `after the clock is set back, ${name}`,
   async run(fixture) {
     const file = await setBack(fixture)
@@ -46,7 +46,7 @@ const afterStep = (name: string, run: (file: Awaited<ReturnType<typeof setBack>>
   },
 })
 
-export const offsetCases: readonly Case[] = [
+export const clockOffsetCases: readonly SqliteCase[] = [
   ...[1, 2].map((limit) =>
     afterStep(`new leases with a limit of ${limit} last exactly their TTL, also for 1.6.0 (G1)`, async (file) => {
       for (let i = 0; i < limit; i++) await file.acquire('k', `holder ${i}`, limit)

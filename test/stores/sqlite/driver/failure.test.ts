@@ -3,11 +3,11 @@ import Database from 'libsql'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import type { SqliteDatabaseClass, SqliteStore } from '../../../../src/stores/sqlite/index.js'
-import { driverError, faultyDriver, request, runCase } from '../harness.js'
+import { createFaultyDriver, makeAcquireRequest, makeDriverError, runCase } from '../harness.js'
 
-const BUSY = driverError('database is locked', 'SQLITE_BUSY', 5)
-const FULL = driverError('database or disk is full', 'SQLITE_FULL', 13)
-const lasting = (key: string) => request(key, 'a', { ttlMs: 3_600_000 })
+const BUSY = makeDriverError('database is locked', 'SQLITE_BUSY', 5)
+const FULL = makeDriverError('database or disk is full', 'SQLITE_FULL', 13)
+const lasting = (key: string) => makeAcquireRequest(key, 'a', { ttlMs: 3_600_000 })
 
 interface Faults {
   /** Gets each statement before it runs. `exec` skips the statement if the result is false. */
@@ -29,19 +29,19 @@ function withFaults(run: (open: () => SqliteStore, faults: Faults) => Promise<vo
         }
       }),
   }
-  class Faulty extends faultyDriver(Database as SqliteDatabaseClass, (sql) => faults.before(sql)) {
+  class Faulty extends createFaultyDriver(Database as SqliteDatabaseClass, (sql) => faults.before(sql)) {
     override exec(sql: string): unknown {
       return faults.before(sql) === false ? undefined : super.exec(sql)
     }
   }
   // Time stands still, so that no periodic statement can meet a fault that is meant for another.
   const clock = { ...systemClock, monoMs: () => 0 }
-  return runCase({ name: 'faults', run: ({ open }) => run(() => open({ clock }), faults) }, Faulty)
+  return runCase({ name: 'faults', run: ({ createStore: open }) => run(() => open({ clock }), faults) }, Faulty)
 }
 
 it.each([
-  ['is damaged: stop all processes', driverError('malformed', 'SQLITE_CORRUPT', 11)],
-  ['another process has locked', driverError('table is locked', 'SQLITE_LOCKED', 6)],
+  ['is damaged: stop all processes', makeDriverError('malformed', 'SQLITE_CORRUPT', 11)],
+  ['another process has locked', makeDriverError('table is locked', 'SQLITE_LOCKED', 6)],
   ['SQLite rejected a command', 'not an Error'],
 ])('a read that keeps failing says "%s"', (advice, error) =>
   withFaults(async (open, faults) => {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteRecords, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
-import { type Case, grantOf, request, SettableClock } from '../harness.js'
+import { makeAcquireRequest, makeGrant, SettableClock, type SqliteCase } from '../harness.js'
 
 /** The messages of the repairs that are reported during `run`. Repeats are counted per clock, so each case has its own. */
 async function repairsDuring(run: () => unknown): Promise<string[]> {
@@ -45,20 +45,20 @@ const order = { key: 'order', fingerprint: 'f' }
 
 const leaseCases = DAMAGES.flatMap(({ sql, table, renewal }) =>
   PROCESSES.map(
-    (where): Case => ({
+    (where): SqliteCase => ({
       name: `after "${sql}" ${where} repairs the file, reports it once, and grants a higher token`,
-      async run({ open, raw }) {
+      async run({ createStore: open, connect: raw }) {
         const clock = new SettableClock()
         let store = open({ clock })
-        const first = await store.acquire(request('k', 'a'))
+        const first = await store.acquire(makeAcquireRequest('k', 'a'))
         if (where === 'a new process') await store.close()
         raw().exec(sql)
         clock.shiftMs = 2
         const repairs = await repairsDuring(async () => {
           if (where === 'a new process') store = open({ clock })
-          assert.equal((await store.renew([request('k', 'a')]))[0]?.is, renewal)
-          await store.release(grantOf('k', 'a'))
-          const second = await store.acquire(request('k', 'b'))
+          assert.equal((await store.renew([makeAcquireRequest('k', 'a')]))[0]?.is, renewal)
+          await store.release(makeGrant('k', 'a'))
+          const second = await store.acquire(makeAcquireRequest('k', 'b'))
           assert.ok(second.is === 'granted' && second.token > first.token)
         })
         assertOneRepair(repairs, table)
@@ -68,9 +68,9 @@ const leaseCases = DAMAGES.flatMap(({ sql, table, renewal }) =>
 )
 
 const recordCases = PROCESSES.map(
-  (where): Case => ({
+  (where): SqliteCase => ({
     name: `after the table of the records is dropped ${where} creates it again and reports the loss once`,
-    async run({ path, Database, raw }) {
+    async run({ path, Database, connect: raw }) {
       const clock = new SettableClock()
       let records = sqliteRecords({ path, Database, clock })
       await once(records, order, () => 1)
@@ -86,17 +86,17 @@ const recordCases = PROCESSES.map(
   }),
 )
 
-export const healingCases: readonly Case[] = [
+export const healingCases: readonly SqliteCase[] = [
   ...leaseCases,
   ...recordCases,
   {
     name: 'an acquire, an inspection and a listing each succeed as the first call after a drop',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const [store, db] = [open({ clock: new SettableClock() }), raw()]
       db.exec('DROP TABLE holdfast_lease')
       assert.equal(await store.inspect('k'), null)
       db.exec('DROP TABLE holdfast_lease')
-      assert.equal((await store.acquire(request('k', 'a'))).is, 'granted')
+      assert.equal((await store.acquire(makeAcquireRequest('k', 'a'))).is, 'granted')
       db.exec('DELETE FROM holdfast_file')
       const listed = []
       for await (const { key } of store.list()) listed.push(key)
@@ -105,17 +105,17 @@ export const healingCases: readonly Case[] = [
   },
   {
     name: 'a first installation reports no repair, also after its transaction was rolled back',
-    async run({ open, raw, path, folder, Database }) {
+    async run({ createStore: open, connect: raw, path, folder, Database }) {
       const repairs = await repairsDuring(async () => {
         const clock = new SettableClock()
-        await open({ clock }).acquire(request('k', 'a'))
+        await open({ clock }).acquire(makeAcquireRequest('k', 'a'))
         const records = sqliteRecords({ path, Database, clock })
         await once(records, order, () => 1).finally(() => records.close())
         const db = raw(`${folder}/application.db`)
         const [fence, inTransaction] = [sqliteFence({ table: 'new_fence' }), sqliteTransactionRecords({ clock })]
         for (const end of ['ROLLBACK', 'COMMIT']) {
           db.exec('BEGIN')
-          fence.admit(db, [grantOf('k', 'a'), grantOf('other', 'a')])
+          fence.admit(db, [makeGrant('k', 'a'), makeGrant('other', 'a')])
           onceInTransaction(db, inTransaction, order, () => 1)
           db.exec(end)
         }
@@ -125,7 +125,7 @@ export const healingCases: readonly Case[] = [
   },
   {
     name: "a dropped table of records in the application's database is created again, and the loss is reported",
-    async run({ raw }) {
+    async run({ connect: raw }) {
       const [db, records] = [raw(), sqliteTransactionRecords({ clock: new SettableClock() })]
       db.exec('BEGIN')
       onceInTransaction(db, records, order, () => 1)
@@ -137,13 +137,13 @@ export const healingCases: readonly Case[] = [
   },
   {
     name: 'a dropped table of a fence is created again, and the loss is reported',
-    async run({ raw, folder }) {
+    async run({ connect: raw, folder }) {
       const table = `fence_${folder.slice(-6)}` // A fence has no clock of its own, so its repeats are counted by name.
       const [db, fence] = [raw(), sqliteFence({ table })]
-      fence.transaction(db, grantOf('k', 'a', 5))
+      fence.transaction(db, makeGrant('k', 'a', 5))
       db.exec(`DROP TABLE ${table}`)
-      assertOneRepair(await repairsDuring(() => fence.transaction(db, grantOf('k', 'b', 6))), table)
-      assert.throws(() => fence.transaction(db, grantOf('k', 'a', 5)), { name: 'StaleTokenError' })
+      assertOneRepair(await repairsDuring(() => fence.transaction(db, makeGrant('k', 'b', 6))), table)
+      assert.throws(() => fence.transaction(db, makeGrant('k', 'a', 5)), { name: 'StaleTokenError' })
     },
   },
 ]

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { InvalidArgumentError } from '../../../../src/core/errors.js'
 import { type SqliteDatabase, type SqliteStore, sqliteStore } from '../../../../src/stores/sqlite/index.js'
 import { SCHEMA } from '../../../../src/stores/sqlite/leases/schema.js'
-import { type Case, faultyDriver, notApplied, request } from '../harness.js'
+import { createFaultyDriver, makeAcquireRequest, matchNotApplied, type SqliteCase } from '../harness.js'
 
 /** The schema as text, settings included. */
 function schemaOf(db: SqliteDatabase): string {
@@ -19,10 +19,10 @@ function schemaOf(db: SqliteDatabase): string {
   return `${settings.join('')}${tables.map(({ sql }) => `${sql};\n`).join('')}`
 }
 
-export const openingCases: Case[] = [
+export const openFileCases: SqliteCase[] = [
   {
     name: 'an invalid Database option is refused with the names of the supported drivers',
-    run({ path, Database, raw }) {
+    run({ path, Database, connect: raw }) {
       class Later {
         prepare() {
           return Promise.resolve({})
@@ -61,12 +61,12 @@ export const openingCases: Case[] = [
   },
   {
     name: 'refuses a file that is no database, one of another application, one of a newer version, and a directory',
-    run({ open, raw, folder }) {
+    run({ createStore: open, connect: raw, folder }) {
       const junk = join(folder, 'junk.db')
       writeFileSync(junk, 'this is a text of some length, and no database at all. '.repeat(40))
       assert.throws(
         () => open({ path: junk }),
-        notApplied(/junk\.db is not an SQLite database: use a separate file for Holdfast/),
+        matchNotApplied(/junk\.db is not an SQLite database: use a separate file for Holdfast/),
       )
 
       const others = join(folder, 'shop.db')
@@ -80,16 +80,16 @@ export const openingCases: Case[] = [
       raw(join(folder, 'newer.db')).exec('PRAGMA user_version = 2')
       assert.throws(
         () => open({ path: join(folder, 'newer.db') }),
-        notApplied(/has format 2, but this version of Holdfast supports only 1: upgrade Holdfast/),
+        matchNotApplied(/has format 2, but this version of Holdfast supports only 1: upgrade Holdfast/),
       )
 
       mkdirSync(join(folder, 'folder.db'))
-      assert.throws(() => open({ path: join(folder, 'folder.db') }), notApplied(/folder\.db cannot be opened/))
+      assert.throws(() => open({ path: join(folder, 'folder.db') }), matchNotApplied(/folder\.db cannot be opened/))
     },
   },
   {
     name: 'the stored format is that of the golden file',
-    async run({ open, raw, path }) {
+    async run({ createStore: open, connect: raw, path }) {
       const golden = readFileSync(new URL('../golden/format-1.sql', import.meta.url), 'utf8')
       const [schema = '', rows = ''] = golden.split('-- rows\n')
       const store = open()
@@ -121,7 +121,7 @@ export const openingCases: Case[] = [
         ['host:2'],
       )
       for (const ended of ['claim-0', 'claim-1']) {
-        const answer = await read.acquire(request('golden', ended))
+        const answer = await read.acquire(makeAcquireRequest('golden', ended))
         assert.ok(answer.is === 'held' && answer.because === 'ended')
       }
       assert.deepEqual(await read.renew([{ key: 'golden', claim: 'claim-2', ttlMs: 1_000 }]), [
@@ -131,7 +131,7 @@ export const openingCases: Case[] = [
   },
   {
     name: 'two stores that create the file at the same time share it',
-    async run({ open, Database }) {
+    async run({ createStore: open, Database }) {
       let first: SqliteStore | undefined
       class Second extends Database {
         override exec(sql: string): unknown {
@@ -141,17 +141,17 @@ export const openingCases: Case[] = [
       }
       const second = open({ Database: Second })
       assert.ok(first !== undefined)
-      assert.equal((await first.acquire(request('k', 'a'))).is, 'granted')
-      assert.equal((await second.acquire(request('k', 'b'))).is, 'held')
+      assert.equal((await first.acquire(makeAcquireRequest('k', 'a'))).is, 'granted')
+      assert.equal((await second.acquire(makeAcquireRequest('k', 'b'))).is, 'held')
     },
   },
   {
     name: 'the file opens if another process creates it between any two reads',
-    run({ folder, Database, open }) {
+    run({ folder, Database, createStore: open }) {
       for (let before = 1; before <= 6; before++) {
         const path = join(folder, `${before}.db`)
         let looks = 0
-        const slow = faultyDriver(Database, (sql) => {
+        const slow = createFaultyDriver(Database, (sql) => {
           if (/sqlite_schema|application_id|user_version/.test(sql) && ++looks === before) open({ path })
         })
         open({ path, Database: slow })
@@ -161,20 +161,20 @@ export const openingCases: Case[] = [
   },
   {
     name: 'a file that is locked while it is opened is opened when it is free',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const db = raw()
       db.exec('BEGIN EXCLUSIVE')
       const store = open()
       let answered = false
-      const asked = store.acquire(request('k', 'a'))
+      const asked = store.acquire(makeAcquireRequest('k', 'a'))
       asked.then(() => {
         answered = true
       })
       await assert.rejects(
-        store.acquire(request('k', 'a'), { timeoutMs: 30 }),
-        notApplied(/another process holds its write lock/),
+        store.acquire(makeAcquireRequest('k', 'a'), { timeoutMs: 30 }),
+        matchNotApplied(/another process holds its write lock/),
       )
-      await assert.rejects(store.inspect('k', { timeoutMs: 30 }), notApplied(/another process has locked/))
+      await assert.rejects(store.inspect('k', { timeoutMs: 30 }), matchNotApplied(/another process has locked/))
       assert.equal(answered, false)
       db.exec('ROLLBACK')
       assert.equal((await asked).is, 'granted')
@@ -182,12 +182,12 @@ export const openingCases: Case[] = [
   },
   {
     name: 'a file in another journal mode is switched back to WAL',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const db = raw()
       db.exec(SCHEMA)
       db.close()
       const store = open()
-      assert.equal((await store.acquire(request('k', 'a'))).is, 'granted')
+      assert.equal((await store.acquire(makeAcquireRequest('k', 'a'))).is, 'granted')
       assert.deepEqual(Object.values(raw().prepare('PRAGMA journal_mode').get() as object)[0], 'wal')
     },
   },

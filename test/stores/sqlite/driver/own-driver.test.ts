@@ -6,7 +6,7 @@ import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { buildSync } from 'esbuild'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
-import { checkClients, newerNode } from '../drivers.js'
+import { expectClientsInstalled, NEWER_NODE_PATH } from '../drivers.js'
 
 const inRepository = (path: string) => fileURLToPath(new URL(`../../../../${path}`, import.meta.url))
 
@@ -37,10 +37,10 @@ function write(folder: string, path: string, text: string): string {
 
 const BROKEN = ['node_modules/@photostructure/sqlite/index.js', "throw new Error('built for another Node')"] as const
 
-const run = (cwd: string, ...args: string[]) => spawnSync(newerNode, args, { cwd, encoding: 'utf8' })
+const run = (cwd: string, ...args: string[]) => spawnSync(NEWER_NODE_PATH, args, { cwd, encoding: 'utf8' })
 const withoutSqlite = (cwd: string, ...args: string[]) => run(cwd, '--no-experimental-sqlite', ...args)
 
-beforeAll(checkClients)
+beforeAll(expectClientsInstalled)
 
 it('a newer Node needs no driver, and a Node without one says which one to install', () => {
   expect(run(project(), '-e', program()).stdout).toBe('granted\n')

@@ -33,7 +33,7 @@ export interface OlderProcess {
 }
 
 /** `ttlMs` is also the retention of its records. */
-export function olderProcess(db: SqliteDatabase, clock: Clock, ttlMs: number): OlderProcess {
+export function createOlderProcess(db: SqliteDatabase, clock: Clock, ttlMs: number): OlderProcess {
   const [claim, holder] = ['older', 'a process of 1.6.0']
   const run = (sql: string, ...values: unknown[]) => Number(db.prepare(sql).run(...values).changes) > 0
 

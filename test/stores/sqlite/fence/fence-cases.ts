@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { InvalidArgumentError, StaleTokenError } from '../../../../src/core/errors.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { type SqliteDatabase, type SqliteFenceDatabase, sqliteFence } from '../../../../src/stores/sqlite/index.js'
-import { type Case, type Fixture, grantOf } from '../harness.js'
+import { makeGrant, type SqliteCase, type SqliteFixture } from '../harness.js'
 
 const stale = (admitted: number) => (error: unknown) => {
   assert.ok(error instanceof StaleTokenError, String(error))
@@ -13,7 +13,7 @@ const stale = (admitted: number) => (error: unknown) => {
 }
 
 /** The application's database, in WAL mode, with a register that fenced writes go to. */
-function shop({ raw, folder }: Fixture): SqliteDatabase {
+function shop({ connect: raw, folder }: SqliteFixture): SqliteDatabase {
   const db = raw(join(folder, 'shop.db'))
   db.exec(
     'PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 5000; CREATE TABLE IF NOT EXISTS invoice (id INTEGER PRIMARY KEY, text TEXT, fence INTEGER)',
@@ -50,14 +50,14 @@ const shapes: readonly { name: string; admit(db: SqliteDatabase, grant: Grant, r
   },
 ]
 
-const transactions: Case[] = [
+const transactions: SqliteCase[] = [
   {
     name: 'prune returns the number of deleted resources without a promise, and a second install sends no DDL',
     run(fixture) {
       const [db, fence] = [shop(fixture), sqliteFence()]
       fence.install(db)
       fence.install({ prepare: (sql: string) => db.prepare(sql), exec: assert.fail })
-      fence.transaction(db, [grantOf('old', 'a', 1e15), grantOf('new', 'a', Date.now() * 1_000)])
+      fence.transaction(db, [makeGrant('old', 'a', 1e15), makeGrant('new', 'a', Date.now() * 1_000)])
       assert.equal(fence.prune(db, { olderThanMs: 86_400_000 }), 1)
       assert.equal(fence.prune(db, { olderThanMs: 86_400_000 }), 0)
     },
@@ -67,13 +67,13 @@ const transactions: Case[] = [
     run(fixture) {
       const db = shop(fixture)
       const fence = sqliteFence()
-      const value = fence.transaction(db, grantOf('invoice', 'new', 2), (tx) => {
+      const value = fence.transaction(db, makeGrant('invoice', 'new', 2), (tx) => {
         tx.exec("INSERT INTO invoice (id, text) VALUES (1, 'new')")
         return 'done'
       })
       assert.equal(value, 'done')
-      assert.throws(() => fence.transaction(db, grantOf('invoice', 'old', 1)), stale(2))
-      fence.transaction(db, [grantOf('b', 'both', 1), grantOf('a', 'both', 1)])
+      assert.throws(() => fence.transaction(db, makeGrant('invoice', 'old', 1)), stale(2))
+      fence.transaction(db, [makeGrant('b', 'both', 1), makeGrant('a', 'both', 1)])
       assert.equal((db.prepare('SELECT text FROM invoice').get() as { text: string }).text, 'new')
     },
   },
@@ -82,11 +82,11 @@ const transactions: Case[] = [
     run(fixture) {
       const db = shop(fixture)
       const fence = sqliteFence()
-      inTransaction(db, () => fence.admit(db, [grantOf('b', 'x', 5), grantOf('a', 'x', 5)]))
-      const mixed = [grantOf('a', 'y', 9), grantOf('b', 'y', 4)]
+      inTransaction(db, () => fence.admit(db, [makeGrant('b', 'x', 5), makeGrant('a', 'x', 5)]))
+      const mixed = [makeGrant('a', 'y', 9), makeGrant('b', 'y', 4)]
       assert.throws(() => inTransaction(db, () => fence.admit(db, mixed)), stale(5))
       assert.throws(() => fence.transaction(db, mixed), stale(5))
-      assert.throws(() => fence.transaction(db, grantOf('a', 'z', 4)), stale(5))
+      assert.throws(() => fence.transaction(db, makeGrant('a', 'z', 4)), stale(5))
     },
   },
   {
@@ -94,9 +94,9 @@ const transactions: Case[] = [
     run(fixture) {
       const db = shop(fixture)
       const fence = sqliteFence()
-      const grant = { ...grantOf('k', 'a'), limit: 2 }
+      const grant = { ...makeGrant('k', 'a'), limit: 2 }
       assert.throws(() => inTransaction(db, () => fence.admit(db, grant)), /grant\.limit/)
-      assert.throws(() => fence.transaction(db, [grantOf('j', 'a'), grant]), /grant\.limit/)
+      assert.throws(() => fence.transaction(db, [makeGrant('j', 'a'), grant]), /grant\.limit/)
       assert.throws(() => fence.statement(grant), /grant\.limit/)
       assert.throws(() => fence.predicate(grant), /grant\.limit/)
     },
@@ -105,7 +105,7 @@ const transactions: Case[] = [
     name: 'transaction rejects an async function without starting it',
     run(fixture) {
       let calls = 0
-      const transaction = () => sqliteFence().transaction(shop(fixture), grantOf('invoice', 'a'), async () => calls++)
+      const transaction = () => sqliteFence().transaction(shop(fixture), makeGrant('invoice', 'a'), async () => calls++)
       assert.throws(transaction, /must not return a promise/)
       assert.equal(calls, 0)
     },
@@ -120,16 +120,16 @@ const transactions: Case[] = [
         write()
         throw new Error('mine')
       }
-      assert.throws(() => fence.transaction(db, grantOf('invoice', 'a', 5), failing), /mine/)
+      assert.throws(() => fence.transaction(db, makeGrant('invoice', 'a', 5), failing), /mine/)
       const later = () => Promise.resolve(write())
-      assert.throws(() => fence.transaction(db, grantOf('invoice', 'a', 5), later), InvalidArgumentError)
-      fence.transaction(db, grantOf('invoice', 'b', 4))
+      assert.throws(() => fence.transaction(db, makeGrant('invoice', 'a', 5), later), InvalidArgumentError)
+      fence.transaction(db, makeGrant('invoice', 'b', 4))
       assert.equal(db.prepare('SELECT text FROM invoice').all().length, 0)
     },
   },
 ]
 
-const rule: Case[] = shapes.flatMap(({ name, admit }): Case[] => [
+const rule: SqliteCase[] = shapes.flatMap(({ name, admit }): SqliteCase[] => [
   {
     name: `${name}: a smaller token is refused, compared as a number`,
     run(fixture) {
@@ -141,10 +141,10 @@ const rule: Case[] = shapes.flatMap(({ name, admit }): Case[] => [
         [MAX - 1, MAX],
       ] as const) {
         const key = `key of ${more}`
-        inTransaction(db, () => admit(db, grantOf(key, 'a', less)))
-        inTransaction(db, () => admit(db, grantOf(key, 'b', more)))
-        assert.throws(() => inTransaction(db, () => admit(db, grantOf(key, 'a', less))), stale(more))
-        inTransaction(db, () => admit(db, grantOf(key, 'b', more)))
+        inTransaction(db, () => admit(db, makeGrant(key, 'a', less)))
+        inTransaction(db, () => admit(db, makeGrant(key, 'b', more)))
+        assert.throws(() => inTransaction(db, () => admit(db, makeGrant(key, 'a', less))), stale(more))
+        inTransaction(db, () => admit(db, makeGrant(key, 'b', more)))
       }
     },
   },
@@ -152,10 +152,10 @@ const rule: Case[] = shapes.flatMap(({ name, admit }): Case[] => [
     name: `${name}: token 7 again of the same claim is admitted, of another claim it is not`,
     run(fixture) {
       const db = shop(fixture)
-      inTransaction(db, () => admit(db, grantOf('k', 'a', 7)))
-      inTransaction(db, () => admit(db, grantOf('k', 'a', 7)))
-      assert.throws(() => inTransaction(db, () => admit(db, grantOf('k', 'b', 7))), stale(7))
-      inTransaction(db, () => admit(db, grantOf('k', 'a', 7)))
+      inTransaction(db, () => admit(db, makeGrant('k', 'a', 7)))
+      inTransaction(db, () => admit(db, makeGrant('k', 'a', 7)))
+      assert.throws(() => inTransaction(db, () => admit(db, makeGrant('k', 'b', 7))), stale(7))
+      inTransaction(db, () => admit(db, makeGrant('k', 'a', 7)))
     },
   },
   {
@@ -174,7 +174,7 @@ const rule: Case[] = shapes.flatMap(({ name, admit }): Case[] => [
         Number.POSITIVE_INFINITY,
         Number.MAX_SAFE_INTEGER + 1,
       ]) {
-        const grant = { ...grantOf('k', 'a'), token } as unknown as Grant
+        const grant = { ...makeGrant('k', 'a'), token } as unknown as Grant
         assert.throws(
           () => inTransaction(db, () => admit(db, grant)),
           (error) => error instanceof InvalidArgumentError && error.option === 'grant.token',
@@ -186,22 +186,22 @@ const rule: Case[] = shapes.flatMap(({ name, admit }): Case[] => [
         7,
         {},
         { key: 'k', token: 7 },
-        { ...grantOf('k', 'a'), claim: '' },
-        { ...grantOf('', 'a') },
+        { ...makeGrant('k', 'a'), claim: '' },
+        { ...makeGrant('', 'a') },
       ]) {
         assert.throws(() => inTransaction(db, () => admit(db, grant as Grant)), InvalidArgumentError)
       }
-      assert.throws(() => inTransaction(db, () => admit(db, grantOf('k', 'a'), '')), /resource must not be empty/)
+      assert.throws(() => inTransaction(db, () => admit(db, makeGrant('k', 'a'), '')), /resource must not be empty/)
     },
   },
   {
     name: `G7 ${name}: resource names are compared exactly, and a refusal leaves the fence as it was`,
     run(fixture) {
       const db = shop(fixture)
-      inTransaction(db, () => admit(db, grantOf('k', 'a', 5), 'Invoice'))
-      inTransaction(db, () => admit(db, grantOf('k', 'a', 3), 'invoice'))
-      assert.throws(() => inTransaction(db, () => admit(db, grantOf('k', 'b', 4), 'Invoice')), stale(5))
-      inTransaction(db, () => admit(db, grantOf('k', 'a', 5), 'Invoice'))
+      inTransaction(db, () => admit(db, makeGrant('k', 'a', 5), 'Invoice'))
+      inTransaction(db, () => admit(db, makeGrant('k', 'a', 3), 'invoice'))
+      assert.throws(() => inTransaction(db, () => admit(db, makeGrant('k', 'b', 4), 'Invoice')), stale(5))
+      inTransaction(db, () => admit(db, makeGrant('k', 'a', 5), 'Invoice'))
     },
   },
   {
@@ -230,7 +230,10 @@ function lostUpdates(
 ): number {
   let lost = 0
   for (let round = 1; round <= 1_000; round++) {
-    const grants = { old: grantOf('k', `old ${round}`, 2 * round), new: grantOf('k', `new ${round}`, 2 * round + 1) }
+    const grants = {
+      old: makeGrant('k', `old ${round}`, 2 * round),
+      new: makeGrant('k', `new ${round}`, 2 * round + 1),
+    }
     const write = (db: SqliteDatabase, who: 'old' | 'new') => {
       try {
         fenced(db, grants[who], () => db.prepare('UPDATE invoice SET text = ? WHERE id = 1').run(who))
@@ -247,7 +250,7 @@ function lostUpdates(
   return lost
 }
 
-const setting: Case[] = [
+const setting: SqliteCase[] = [
   {
     name: 'a fence that is read, compared and written later loses updates: the check above can fail',
     run(fixture) {
@@ -277,11 +280,11 @@ const setting: Case[] = [
     run(fixture) {
       const db = shop(fixture)
       const fence = sqliteFence()
-      assert.throws(() => fence.admit(db, grantOf('k', 'a')), /db must be inside a transaction/)
-      inTransaction(db, () => fence.admit(db, grantOf('k', 'a')))
-      assert.throws(() => fence.admit(db, grantOf('k', 'a')), /db must be inside a transaction/)
+      assert.throws(() => fence.admit(db, makeGrant('k', 'a')), /db must be inside a transaction/)
+      inTransaction(db, () => fence.admit(db, makeGrant('k', 'a')))
+      assert.throws(() => fence.admit(db, makeGrant('k', 'a')), /db must be inside a transaction/)
       db.close()
-      assert.throws(() => fence.admit(db, grantOf('k', 'a')), /db must be an open connection/)
+      assert.throws(() => fence.admit(db, makeGrant('k', 'a')), /db must be an open connection/)
     },
   },
   {
@@ -290,8 +293,8 @@ const setting: Case[] = [
       const db = shop(fixture)
       const silent: SqliteFenceDatabase = { prepare: (sql) => db.prepare(sql), exec: (sql) => db.exec(sql) }
       const fence = sqliteFence()
-      assert.throws(() => fence.admit(silent, grantOf('k', 'a')), /db must be inside a transaction/)
-      inTransaction(db, () => fence.admit(silent, grantOf('k', 'a')))
+      assert.throws(() => fence.admit(silent, makeGrant('k', 'a')), /db must be inside a transaction/)
+      inTransaction(db, () => fence.admit(silent, makeGrant('k', 'a')))
     },
   },
   {
@@ -303,14 +306,14 @@ const setting: Case[] = [
         assert.throws(
           () =>
             inTransaction(db, () => {
-              fence.admit(db, grantOf('k', 'b', 9))
+              fence.admit(db, makeGrant('k', 'b', 9))
               throw new Error('the work failed')
             }),
           /the work failed/,
         )
       }
-      inTransaction(db, () => fence.admit(db, grantOf('k', 'a', 8)))
-      assert.throws(() => inTransaction(db, () => fence.admit(db, grantOf('k', 'a', 7))), stale(8))
+      inTransaction(db, () => fence.admit(db, makeGrant('k', 'a', 8)))
+      assert.throws(() => inTransaction(db, () => fence.admit(db, makeGrant('k', 'a', 7))), stale(8))
     },
   },
   {
@@ -319,13 +322,13 @@ const setting: Case[] = [
       const db = shop(fixture)
       const fence = sqliteFence({ table: 'my "own" fence; DROP TABLE invoice' })
       fence.install(db)
-      inTransaction(db, () => fence.admit(db, grantOf('k', 'a', 8)))
-      assert.throws(() => inTransaction(db, () => fence.admit(db, grantOf('k', 'a', 7))), stale(8))
+      inTransaction(db, () => fence.admit(db, makeGrant('k', 'a', 8)))
+      assert.throws(() => inTransaction(db, () => fence.admit(db, makeGrant('k', 'a', 7))), stale(8))
       db.prepare('SELECT * FROM invoice').all()
       for (const table of ['', 'sqlite_fence', 'a\0b', 7 as never])
         assert.throws(() => sqliteFence({ table }), /table must be a valid SQLite name/)
       for (const column of ['', 7 as never])
-        assert.throws(() => fence.predicate(grantOf('k', 'a'), { column }), /column must be a valid SQLite name/)
+        assert.throws(() => fence.predicate(makeGrant('k', 'a'), { column }), /column must be a valid SQLite name/)
     },
   },
   {
@@ -352,7 +355,7 @@ const setting: Case[] = [
   },
 ]
 
-const columns: Case[] = [
+const columns: SqliteCase[] = [
   {
     name: 'the predicate distinguishes a write, a stale token, a missing row and a row that did not match',
     run(fixture) {
@@ -360,7 +363,7 @@ const columns: Case[] = [
       db.exec("INSERT INTO invoice (id, text) VALUES (1, 'draft')")
       db.exec("CREATE TABLE note (id INTEGER PRIMARY KEY, fence TEXT); INSERT INTO note VALUES (1, '9')")
       const update = (token: number, id: number, table = 'invoice', more = '') => {
-        const { set, where, value, verify } = sqliteFence().predicate(grantOf('k', 'a', token))
+        const { set, where, value, verify } = sqliteFence().predicate(makeGrant('k', 'a', token))
         const { changes } = db
           .prepare(`UPDATE ${table} SET ${set} WHERE id = ? AND ${where} ${more}`)
           .run(value, id, value)
@@ -398,4 +401,4 @@ const columns: Case[] = [
   },
 ]
 
-export const fenceCases: readonly Case[] = [...rule, ...transactions, ...setting, ...columns]
+export const fenceCases: readonly SqliteCase[] = [...rule, ...transactions, ...setting, ...columns]

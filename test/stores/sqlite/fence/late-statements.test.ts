@@ -1,8 +1,8 @@
 // What SQLite's drivers do with a statement outside its fenced transaction. better-sqlite3 is in clients/node_modules.
 import { afterAll, beforeAll, describe } from 'vitest'
 import { type SqliteDatabaseClass, sqliteFence } from '../../../../src/stores/sqlite/index.js'
-import { callbackCases } from '../../shared/sql/late-columns.js'
-import { freshGrant } from '../../shared/sql/lock-waits.js'
+import { defineCallbackTests } from '../../shared/sql/callback-cases.js'
+import { makeUniqueGrant } from '../../shared/sql/lock-waits.js'
 import { type DriverName, loadDriver } from '../drivers.js'
 
 const drivers: DriverName[] = ['libsql', '@photostructure/sqlite', 'better-sqlite3']
@@ -16,9 +16,9 @@ describe.each(drivers)('%s', (name) => {
   })
   afterAll(() => void db.close())
 
-  callbackCases(
+  defineCallbackTests(
     'fence.transaction on SQLite',
-    (work) => sqliteFence().transaction(db, freshGrant(), work),
+    (work) => sqliteFence().transaction(db, makeUniqueGrant(), work),
     async (id) => db.prepare('select 1 from notes where id = ?').get(id) !== undefined,
   )
 })

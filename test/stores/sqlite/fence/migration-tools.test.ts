@@ -5,13 +5,13 @@ import { join } from 'node:path'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { expect, it, onTestFinished } from 'vitest'
 import { sqliteFence, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
-import { FILTERED, migrate, type Tool } from '../../shared/sql/migration-tools.js'
+import { IGNORE_HOLDFAST_TABLES, type MigrationTool, runMigrationTool } from '../../shared/sql/migration-tools.js'
 
 // `prisma migrate dev` fails on SQLite with the WebAssembly engine.
 const EXTERNAL = { EXTERNAL_TABLES: 'holdfast_fence,holdfast_record' }
 
-it.runIf(process.env.HOLDFAST_SOAK).each<[Tool, object, boolean]>([
-  ['drizzle-kit push', FILTERED, true],
+it.runIf(process.env.HOLDFAST_SOAK).each<[MigrationTool, object, boolean]>([
+  ['drizzle-kit push', IGNORE_HOLDFAST_TABLES, true],
   ['prisma db push', EXTERNAL, true],
   ['prisma db push', {}, false],
   ['synchronize of TypeORM', {}, true],
@@ -28,7 +28,7 @@ it.runIf(process.env.HOLDFAST_SOAK).each<[Tool, object, boolean]>([
   db.exec(sqliteTransactionRecords().schema)
   const tables = (pattern: string) =>
     db.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND name LIKE ?").all(pattern).length
-  const output = await migrate(tool, `file:${path}`, settings)
+  const output = await runMigrationTool(tool, `file:${path}`, settings)
   expect(tables('notes'), output).toBe(1)
   expect(tables('holdfast%')).toBe(survives ? 2 : 0)
 })

@@ -8,9 +8,9 @@ import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteStore, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
-import { captureWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/capture-warnings.js'
 import { loadOrms, ORMS } from '../../shared/sql/opened-orm.js'
-import { ormCases } from '../../shared/sql/orm-cases.js'
+import { defineOrmTests } from '../../shared/sql/orm-cases.js'
 
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-orms-'))
 const path = join(folder, 'shop.db')
@@ -28,12 +28,12 @@ const has = (id: string) => sql('SELECT 1 FROM notes WHERE id = ?', id).length >
 const createNotes = () => sql('CREATE TABLE notes (id TEXT PRIMARY KEY)')
 createNotes()
 
-ormCases(ORMS, {
-  place: () => ({ engine: 'sqlite', url: path }),
-  fence: (table) => sqliteFence({ table }),
-  records: (table) => sqliteTransactionRecords({ table }),
-  store: sqliteStore,
-  has: async (id) => has(id),
+defineOrmTests(ORMS, {
+  ormOptions: () => ({ engine: 'sqlite', url: path }),
+  createFence: (table) => sqliteFence({ table }),
+  createRecords: (table) => sqliteTransactionRecords({ table }),
+  createStore: sqliteStore,
+  hasNote: async (id) => has(id),
 })
 
 describe.each([

@@ -6,10 +6,10 @@ import Database from 'libsql'
 import { it } from 'vitest'
 import { sqliteRecords } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
-import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { runRecordCases } from '../../../idempotency/run-cases.js'
+import { expectSameAsProtocol } from '../../../idempotency/histories.js'
+import { defineRecordTests } from '../../../idempotency/run-cases.js'
 
-runRecordCases('sqlite', () => {
+defineRecordTests('sqlite', () => {
   const clock = new VirtualClock()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-records-'))
   const open = () => sqliteRecords({ path: join(folder, 'records.db'), Database, clock })
@@ -30,7 +30,7 @@ it('sqlite records do as the protocol says: random histories have the same answe
   const clock = new VirtualClock()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-records-'))
   const records = sqliteRecords({ path: join(folder, 'records.db'), Database, clock, synchronous: 'normal' })
-  await sameAsProtocol(records, async (_, ms) => clock.advance(ms), 100)
+  await expectSameAsProtocol(records, async (_, ms) => clock.advance(ms), 100)
   await records.close()
   rmSync(folder, { recursive: true, force: true })
 })

@@ -6,7 +6,7 @@ import Database from 'libsql'
 import { describe, it } from 'vitest'
 import { sqliteStore } from '../../../../src/stores/sqlite/index.js'
 import { type ConformanceTarget, runConformance, VirtualClock } from '../../../../src/testing/index.js'
-import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
+import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 
 const create = (): ConformanceTarget => {
   const clock = new VirtualClock()
@@ -22,4 +22,4 @@ const create = (): ConformanceTarget => {
   }
 }
 
-runConformance({ describe, it, name: 'sqlite', create, cases: ownConformance, complete: true })
+runConformance({ describe, it, name: 'sqlite', create, cases: extendedConformance, complete: true })

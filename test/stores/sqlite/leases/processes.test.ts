@@ -5,12 +5,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { sqliteStore } from '../../../../src/stores/sqlite/index.js'
-import { bundled } from '../../../bundled.js'
-import { checkClients, loadDriver, newerNode } from '../drivers.js'
-import { request, waitUntil } from '../harness.js'
-import type { Task } from '../worker.js'
+import { bundleProgram } from '../../../bundle-program.js'
+import { expectClientsInstalled, loadDriver, NEWER_NODE_PATH } from '../drivers.js'
+import { makeAcquireRequest, waitUntil } from '../harness.js'
+import type { WorkerTask } from '../worker.js'
 
-const program = await bundled(new URL('../worker.ts', import.meta.url))
+const program = await bundleProgram(new URL('../worker.ts', import.meta.url))
 
 interface Worker {
   readonly child: ChildProcess
@@ -33,9 +33,9 @@ afterEach(() => {
   rmSync(folder, { recursive: true, force: true })
 })
 
-function start(task: Partial<Task> & Pick<Task, 'job'>): Worker {
-  const full: Task = { driver: 'libsql', path, name: 'worker', rounds: 0, ...task }
-  const node = full.driver === 'node:sqlite' ? newerNode : process.execPath
+function start(task: Partial<WorkerTask> & Pick<WorkerTask, 'job'>): Worker {
+  const full: WorkerTask = { driver: 'libsql', path, name: 'worker', rounds: 0, ...task }
+  const node = full.driver === 'node:sqlite' ? NEWER_NODE_PATH : process.execPath
   const child = spawn(node, ['--no-warnings', program, JSON.stringify(full)], { stdio: 'pipe' })
   const said: unknown[] = []
   let text = ''
@@ -67,7 +67,7 @@ describe('processes', () => {
   })
 
   it('processes with three drivers compete for one key: one holder at a time, rising tokens, no BUSY', async () => {
-    checkClients()
+    expectClientsInstalled()
     const drivers = ['libsql', 'libsql', 'better-sqlite3', 'better-sqlite3', 'node:sqlite', 'node:sqlite'] as const
     const all = drivers.map((driver, index) => start({ job: 'contend', driver, name: `p${index}`, rounds: 60 }))
     expect(await Promise.all(all.map(({ ended }) => ended))).toEqual(all.map(() => fine))
@@ -81,14 +81,14 @@ describe('processes', () => {
   it.each(['libsql', 'better-sqlite3', 'node:sqlite'] as const)(
     '%s: processes that are killed while writing leave the file intact and unlocked',
     async (driver) => {
-      if (driver !== 'libsql') checkClients()
+      if (driver !== 'libsql') expectClientsInstalled()
       const Database = await loadDriver('libsql')
       const store = sqliteStore({ path, Database })
       for (let round = 0; round < 4; round++) {
         const { child, said, ended } = start({ job: 'write', driver, name: `p${round}` })
         await waitUntil(() => said.length > 2)
         child.kill('SIGKILL')
-        const answer = await store.acquire(request(`mine ${round}`, 'a'))
+        const answer = await store.acquire(makeAcquireRequest(`mine ${round}`, 'a'))
         expect(answer.is).toBe('granted')
         await ended
       }

@@ -9,7 +9,7 @@ import {
   sqliteTransactionRecords,
 } from '../../../../src/stores/sqlite/index.js'
 import { LIST_PAGE } from '../../../../src/stores/sqlite/leases/sql.js'
-import { type Case, grantOf, request, SettableClock } from '../harness.js'
+import { makeAcquireRequest, makeGrant, SettableClock, type SqliteCase } from '../harness.js'
 
 const TWO_DAYS_MS = 172_800_000
 
@@ -19,8 +19,8 @@ const count = (db: SqliteDatabase, table: string, prefix: string): number =>
 const keys = (prefix: string, length: number): string[] => Array.from({ length }, (_, i) => `${prefix}${i}`)
 
 async function leaveFreeKeys(store: SqliteStore, length: number): Promise<void> {
-  await Promise.all(keys('old-', length).map((key) => store.acquire(request(key, 'a'))))
-  await Promise.all(keys('old-', length).map((key) => store.release(grantOf(key, 'a'))))
+  await Promise.all(keys('old-', length).map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
+  await Promise.all(keys('old-', length).map((key) => store.release(makeGrant(key, 'a'))))
 }
 
 /** Creates the table of the first release, which has no index, with 250 expired records. */
@@ -35,12 +35,12 @@ function assertUsesIndex(db: SqliteDatabase): void {
   assert.match(JSON.stringify(plan), /SEARCH holdfast_record USING INDEX/)
 }
 
-export const pruningCases: readonly Case[] = [
+export const pruningCases: readonly SqliteCase[] = [
   {
     name: 'a listing with a prefix reads only the range of that prefix',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
-      for (const key of ['a', 'job', 'job/', 'job/😀', 'job0', 'z']) await store.acquire(request(key, 'a'))
+      for (const key of ['a', 'job', 'job/', 'job/😀', 'job0', 'z']) await store.acquire(makeAcquireRequest(key, 'a'))
       const [db, values] = [raw(), ['', 'job/', '', 'job/', 0, 10]]
       assert.deepEqual(
         db
@@ -57,7 +57,7 @@ export const pruningCases: readonly Case[] = [
   },
   {
     name: 'prune() deletes all old keys of a table with several pages',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
       await leaveFreeKeys(store, 1_300)
       assert.equal(await store.prune({ olderThanMs: 0 }), 1_300)
@@ -66,10 +66,12 @@ export const pruningCases: readonly Case[] = [
   },
   {
     name: 'processes with one acquire each delete the old keys, also those that sort after many held keys',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const clock = new SettableClock()
       const first = open({ clock })
-      await Promise.all(keys('held-', 150).map((key) => first.acquire(request(key, 'a', { ttlMs: 2 * TWO_DAYS_MS }))))
+      await Promise.all(
+        keys('held-', 150).map((key) => first.acquire(makeAcquireRequest(key, 'a', { ttlMs: 2 * TWO_DAYS_MS }))),
+      )
       await leaveFreeKeys(first, 250)
       await first.close()
       clock.shiftMs = TWO_DAYS_MS
@@ -77,7 +79,7 @@ export const pruningCases: readonly Case[] = [
       for (const key of keys('new-', 6)) {
         const before = count(db, 'holdfast_lease', 'old-')
         const store = open({ clock })
-        await store.acquire(request(key, 'a'))
+        await store.acquire(makeAcquireRequest(key, 'a'))
         await store.close()
         assert.ok(before - count(db, 'holdfast_lease', 'old-') <= 100)
       }
@@ -89,7 +91,7 @@ export const pruningCases: readonly Case[] = [
   },
   {
     name: 'processes with one call each delete expired records, 100 at a time and through an index',
-    async run({ open, raw, path, Database }) {
+    async run({ createStore: open, connect: raw, path, Database }) {
       await open().close()
       const db = raw()
       leaveExpiredRecords(db)
@@ -106,7 +108,7 @@ export const pruningCases: readonly Case[] = [
   },
   {
     name: 'each onceInTransaction deletes expired records, 100 at a time and through an index',
-    run({ raw }) {
+    run({ connect: raw }) {
       const [db, records] = [raw(), sqliteTransactionRecords()]
       leaveExpiredRecords(db)
       const left = keys('new-', 3).map((key) => {

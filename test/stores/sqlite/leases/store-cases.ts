@@ -4,26 +4,26 @@ import { rmSync } from 'node:fs'
 import { StoreError } from '../../../../src/core/errors.js'
 import type { SqliteDatabase } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
-import { openingCases } from '../driver/open-file-cases.js'
+import { openFileCases } from '../driver/open-file-cases.js'
 import {
-  type Case,
-  driverError,
-  faultyDriver,
-  grantOf,
-  notApplied,
-  request,
+  createFaultyDriver,
+  makeAcquireRequest,
+  makeDriverError,
+  makeGrant,
+  matchNotApplied,
   SettableClock,
+  type SqliteCase,
   waitUntil,
 } from '../harness.js'
+import { goldenDataCases } from './golden-data-cases.js'
 import { limitCases } from './limit-cases.js'
-import { storedCases } from './stored-cases.js'
 
-const waiting: Case[] = [
+const waiting: SqliteCase[] = [
   {
     name: 'a call waits 3 s for the write lock without a BUSY error and without blocking the event loop',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
-      await store.acquire(request('k', 'a', { ttlMs: 600_000 }))
+      await store.acquire(makeAcquireRequest('k', 'a', { ttlMs: 600_000 }))
       const db = raw()
       db.exec('BEGIN IMMEDIATE')
       let answered = false
@@ -44,40 +44,40 @@ const waiting: Case[] = [
   },
   {
     name: 'a call that times out or is aborted rejects with outcome none, and is not applied later',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
       const db = raw()
       db.exec('BEGIN IMMEDIATE')
       await assert.rejects(
-        store.acquire(request('a', 'a'), { timeoutMs: 30 }),
-        notApplied(/could not be written for \d+ ms: another process holds its write lock/),
+        store.acquire(makeAcquireRequest('a', 'a'), { timeoutMs: 30 }),
+        matchNotApplied(/could not be written for \d+ ms: another process holds its write lock/),
       )
       const abort = new AbortController()
-      const aborted = store.acquire(request('b', 'b'), { signal: abort.signal, timeoutMs: 600_000 })
+      const aborted = store.acquire(makeAcquireRequest('b', 'b'), { signal: abort.signal, timeoutMs: 600_000 })
       abort.abort(new Error('cancelled'))
       await assert.rejects(
         aborted,
-        (error: StoreError) => notApplied(/was aborted/)(error) && error.cause === abort.signal.reason,
+        (error: StoreError) => matchNotApplied(/was aborted/)(error) && error.cause === abort.signal.reason,
       )
       await assert.rejects(
-        store.acquire(request('c', 'c'), { signal: AbortSignal.abort(), timeoutMs: 600_000 }),
-        notApplied(/was aborted/),
+        store.acquire(makeAcquireRequest('c', 'c'), { signal: AbortSignal.abort(), timeoutMs: 600_000 }),
+        matchNotApplied(/was aborted/),
       )
       const renewed = await store
         .renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }], { timeoutMs: 20 })
         .catch((error) => error)
-      notApplied(/could not be written/)(renewed)
+      matchNotApplied(/could not be written/)(renewed)
       db.exec('COMMIT')
-      assert.equal((await store.acquire(request('d', 'd'))).is, 'granted')
+      assert.equal((await store.acquire(makeAcquireRequest('d', 'd'))).is, 'granted')
       for (const key of ['a', 'b', 'c']) assert.equal(await store.inspect(key), null)
     },
   },
   {
     name: 'calls that are made together share one transaction',
-    async run({ open, Database }) {
+    async run({ createStore: open, Database }) {
       let transactions = 0 // a statement outside a transaction counts as one
       let begun = false
-      const counting = faultyDriver(Database, (sql) => {
+      const counting = createFaultyDriver(Database, (sql) => {
         if (sql.startsWith('INSERT') && !begun) transactions++
       })
       class Counting extends counting {
@@ -90,11 +90,11 @@ const waiting: Case[] = [
         }
       }
       const store = open({ Database: Counting, clock: new VirtualClock() })
-      await store.acquire(request('first', 'a')) // The first write is followed by a transaction that prunes.
+      await store.acquire(makeAcquireRequest('first', 'a')) // The first write is followed by a transaction that prunes.
       transactions = 0
       begun = false
       const answers = await Promise.all(
-        Array.from({ length: 20 }, (_, index) => store.acquire(request(`k${index}`, 'a'))),
+        Array.from({ length: 20 }, (_, index) => store.acquire(makeAcquireRequest(`k${index}`, 'a'))),
       )
       assert.ok(answers.every(({ is }) => is === 'granted'))
       assert.equal(transactions, 1)
@@ -102,7 +102,7 @@ const waiting: Case[] = [
   },
   {
     name: 'a chain of awaits lets timers fire',
-    async run({ open }) {
+    async run({ createStore: open }) {
       const store = open()
       let fired = false
       setTimeout(() => {
@@ -110,42 +110,42 @@ const waiting: Case[] = [
       }, 1)
       const endMs = performance.now() + 10_000
       for (let round = 0; !fired && performance.now() < endMs; round++) {
-        await store.acquire(request('k', `c${round}`))
-        await store.release(grantOf('k', `c${round}`))
+        await store.acquire(makeAcquireRequest('k', `c${round}`))
+        await store.release(makeGrant('k', `c${round}`))
       }
       assert.ok(fired)
     },
   },
   {
     name: 'close rejects waiting and later calls',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
       const db = raw()
       db.exec('BEGIN IMMEDIATE')
-      const waiter = store.acquire(request('k', 'a'))
-      const refused = assert.rejects(waiter, notApplied(/is closed/))
+      const waiter = store.acquire(makeAcquireRequest('k', 'a'))
+      const refused = assert.rejects(waiter, matchNotApplied(/is closed/))
       await new Promise((resolve) => setImmediate(resolve))
       await store.close()
       await refused
-      await assert.rejects(store.inspect('k'), notApplied(/is closed/))
-      await assert.rejects(store.prune(), notApplied(/is closed/))
+      await assert.rejects(store.inspect('k'), matchNotApplied(/is closed/))
+      await assert.rejects(store.prune(), matchNotApplied(/is closed/))
       db.exec('COMMIT')
       await store.close()
     },
   },
 ]
 
-const faults: Case[] = [
+const faults: SqliteCase[] = [
   {
     name: 'G13 an error at the commit leaves the outcome unknown; before it the step was not applied; the store stays usable',
-    async run({ open, Database }) {
+    async run({ createStore: open, Database }) {
       let fail = (_sql: string) => {}
-      const store = open({ Database: faultyDriver(Database, (sql) => fail(sql)) })
+      const store = open({ Database: createFaultyDriver(Database, (sql) => fail(sql)) })
       const failOnce = (part: string) => {
         fail = (sql) => {
           if (!sql.includes(part)) return
           fail = () => {}
-          throw driverError('disk I/O error', 'SQLITE_IOERR_WRITE', 778)
+          throw makeDriverError('disk I/O error', 'SQLITE_IOERR_WRITE', 778)
         }
       }
       failOnce('COMMIT')
@@ -156,29 +156,29 @@ const faults: Case[] = [
         return true
       })
       failOnce('REPLACE INTO')
-      await assert.rejects(store.withdraw('k', 'b'), notApplied(/check the disk/))
-      const answer = await store.acquire(request('k', 'b'))
+      await assert.rejects(store.withdraw('k', 'b'), matchNotApplied(/check the disk/))
+      const answer = await store.acquire(makeAcquireRequest('k', 'b'))
       assert.equal(answer.is, 'granted')
       await store.prune() // Runs after the background pass, which would share its transaction with the release.
       failOnce('UPDATE holdfast_lease SET claim')
-      await assert.rejects(store.release(grantOf('k', 'b')), (error: StoreError) => error.outcome === 'unknown')
-      assert.deepEqual(await store.release(grantOf('k', 'b')), { is: 'released' })
+      await assert.rejects(store.release(makeGrant('k', 'b')), (error: StoreError) => error.outcome === 'unknown')
+      assert.deepEqual(await store.release(makeGrant('k', 'b')), { is: 'released' })
     },
   },
   {
     name: 'a failing call does not fail the other calls in its transaction',
-    async run({ open, Database }) {
+    async run({ createStore: open, Database }) {
       let poisoned = false
       const store = open({
-        Database: faultyDriver(Database, (sql) => {
-          if (poisoned && sql.startsWith('REPLACE')) throw driverError('disk I/O error', 'SQLITE_IOERR', 10)
+        Database: createFaultyDriver(Database, (sql) => {
+          if (poisoned && sql.startsWith('REPLACE')) throw makeDriverError('disk I/O error', 'SQLITE_IOERR', 10)
         }),
       })
       poisoned = true
       const results = await Promise.allSettled([
-        store.acquire(request('a', 'a')),
+        store.acquire(makeAcquireRequest('a', 'a')),
         store.withdraw('b', 'b'),
-        store.acquire(request('c', 'c')),
+        store.acquire(makeAcquireRequest('c', 'c')),
       ])
       assert.deepEqual(
         results.map(({ status }) => status),
@@ -191,7 +191,7 @@ const faults: Case[] = [
   },
   {
     name: 'a full disk is reported, and the store works again when there is space',
-    async run({ open, Database }) {
+    async run({ createStore: open, Database }) {
       const stores: SqliteDatabase[] = []
       let pages = 8
       class Small extends Database {
@@ -203,10 +203,14 @@ const faults: Case[] = [
       }
       const store = open({ Database: Small })
       const fill = async () => {
-        for (let index = 0; index < 400; index++) await store.acquire(request(`key-${index}-${'x'.repeat(200)}`, 'a'))
+        for (let index = 0; index < 400; index++)
+          await store.acquire(makeAcquireRequest(`key-${index}-${'x'.repeat(200)}`, 'a'))
       }
-      await assert.rejects(fill(), notApplied(/no space is left for .*leases\.db, so nothing was written: free some/))
-      await assert.rejects(fill(), notApplied(/no space is left/))
+      await assert.rejects(
+        fill(),
+        matchNotApplied(/no space is left for .*leases\.db, so nothing was written: free some/),
+      )
+      await assert.rejects(fill(), matchNotApplied(/no space is left/))
       pages = 100_000
       await fill()
       assert.ok(stores.length >= 2)
@@ -214,47 +218,47 @@ const faults: Case[] = [
   },
   {
     name: 'a file deleted and made anew while open is noticed: a stale handle does not go on granting',
-    async run({ open, path }) {
+    async run({ createStore: open, path }) {
       const stale = open()
-      assert.equal((await stale.acquire(request('k', 'old'))).is, 'granted')
+      assert.equal((await stale.acquire(makeAcquireRequest('k', 'old'))).is, 'granted')
       for (const name of [path, `${path}-wal`, `${path}-shm`]) rmSync(name, { force: true })
       const fresh = open()
-      const granted = await fresh.acquire(request('k', 'new'))
+      const granted = await fresh.acquire(makeAcquireRequest('k', 'new'))
       assert.equal(granted.is, 'granted')
       await waitUntil(async () => (await stale.renew([{ key: 'k', claim: 'old', ttlMs: 30_000 }]))[0]?.is === 'lost')
-      const refused = await stale.acquire(request('k', 'late'))
+      const refused = await stale.acquire(makeAcquireRequest('k', 'late'))
       assert.ok(refused.is === 'held' && refused.holder === 'holder of new')
     },
   },
   {
     name: 'a token beyond 2^53 - 1 is refused, never rounded',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
       for (const key of ['last', 'beyond', 'far']) {
-        await store.acquire(request(key, 'a'))
-        await store.release(grantOf(key, 'a'))
+        await store.acquire(makeAcquireRequest(key, 'a'))
+        await store.release(makeGrant(key, 'a'))
       }
       const db = raw()
       db.exec("UPDATE holdfast_lease SET token = 9007199254740990 WHERE key = 'last'")
       db.exec("UPDATE holdfast_lease SET token = 9007199254740993 WHERE key = 'beyond'")
       db.exec("UPDATE holdfast_lease SET token = 9223372036854775807 WHERE key = 'far'")
-      const last = await store.acquire(request('last', 'b'))
+      const last = await store.acquire(makeAcquireRequest('last', 'b'))
       assert.ok(last.is === 'granted' && last.token === Number.MAX_SAFE_INTEGER)
-      await store.release(grantOf('last', 'b'))
-      await assert.rejects(store.acquire(request('last', 'c')), notApplied(/2\^53 - 1/))
+      await store.release(makeGrant('last', 'b'))
+      await assert.rejects(store.acquire(makeAcquireRequest('last', 'c')), matchNotApplied(/2\^53 - 1/))
       for (const key of ['beyond', 'far']) {
-        await assert.rejects(store.acquire(request(key, 'b')), notApplied(/2\^53 - 1/))
+        await assert.rejects(store.acquire(makeAcquireRequest(key, 'b')), matchNotApplied(/2\^53 - 1/))
         await assert.rejects(store.inspect(key), StoreError)
       }
-      assert.equal((await store.acquire(request('other', 'b'))).is, 'granted')
+      assert.equal((await store.acquire(makeAcquireRequest('other', 'b'))).is, 'granted')
     },
   },
   {
     name: 'G13 a row that cannot be read fails its own renewal only',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open()
-      for (const key of ['good', 'bad']) await store.acquire(request(key, 'a'))
-      await store.acquire(request('bad', 'b', { queue: { pollMs: 1_000 } }))
+      for (const key of ['good', 'bad']) await store.acquire(makeAcquireRequest(key, 'a'))
+      await store.acquire(makeAcquireRequest('bad', 'b', { queue: { pollMs: 1_000 } }))
       raw().exec("UPDATE holdfast_lease SET queue = 'no json', revoked = 1 WHERE key = 'bad'")
       const outcomes = await store.renew(['bad', 'good'].map((key) => ({ key, claim: 'a', ttlMs: 1_000 })))
       assert.deepEqual(
@@ -265,20 +269,22 @@ const faults: Case[] = [
   },
 ]
 
-const time: Case[] = [
+const time: SqliteCase[] = [
   {
     name: 'after the clock is set back, a held key stays held and still expires',
-    async run({ open }) {
+    async run({ createStore: open }) {
       const clock = new SettableClock()
       const [one, other] = [open({ clock }), open({ clock })]
-      const first = await one.acquire(request('k', 'a', { ttlMs: 300 }))
+      const first = await one.acquire(makeAcquireRequest('k', 'a', { ttlMs: 300 }))
       assert.ok(first.is === 'granted')
       clock.shiftMs = -3_600_000
-      const held = await other.acquire(request('k', 'b', { ttlMs: 300 }))
+      const held = await other.acquire(makeAcquireRequest('k', 'b', { ttlMs: 300 }))
       assert.ok(held.is === 'held' && held.remainingMs <= 300, JSON.stringify(held))
-      await waitUntil(async () => (await other.acquire(request('k', 'b', { ttlMs: 60_000 }))).is === 'granted')
+      await waitUntil(
+        async () => (await other.acquire(makeAcquireRequest('k', 'b', { ttlMs: 60_000 }))).is === 'granted',
+      )
       assert.deepEqual(await one.renew([{ key: 'k', claim: 'a', ttlMs: 300 }]), [{ is: 'lost', reason: 'taken' }])
-      assert.deepEqual(await one.release(grantOf('k', 'a')), { is: 'lost', reason: 'taken' })
+      assert.deepEqual(await one.release(makeGrant('k', 'a')), { is: 'lost', reason: 'taken' })
       const second = await other.inspect('k')
       assert.ok(second !== null && second.token > first.token)
       assert.ok(second.remainingMs > 50_000 && second.remainingMs <= 60_000)
@@ -286,16 +292,16 @@ const time: Case[] = [
   },
   {
     name: 'G2 tokens rise over clock steps, for keys that were forgotten too',
-    async run({ open }) {
+    async run({ createStore: open }) {
       const clock = new SettableClock()
       const store = open({ clock })
       let last = 0
       const next = async (claim: string) => {
-        const answer = await store.acquire(request('k', claim))
+        const answer = await store.acquire(makeAcquireRequest('k', claim))
         assert.ok(answer.is === 'granted')
         assert.ok(answer.token > last, `${answer.token} after ${last}`)
         last = answer.token
-        await store.release(grantOf('k', claim))
+        await store.release(makeGrant('k', claim))
       }
       await next('a')
       clock.shiftMs = -86_400_000
@@ -311,11 +317,11 @@ const time: Case[] = [
   },
   {
     name: 'a clock set back is noticed by every process: the offset is kept in the file',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const [backward, right] = [new SettableClock(), new SettableClock()]
       const [one, other] = [open({ clock: backward }), open({ clock: right })]
       const sinceMs = Date.now()
-      await other.acquire(request('k', 'a', { ttlMs: 60_000 }))
+      await other.acquire(makeAcquireRequest('k', 'a', { ttlMs: 60_000 }))
       backward.shiftMs = -30_000
       const before = [await one.inspect('k')]
       for await (const record of one.list()) before.push(record)
@@ -326,48 +332,48 @@ const time: Case[] = [
       assert.ok(row.offset_ms >= 30_000 - (Date.now() - sinceMs) && row.offset_ms <= 30_000, String(row.offset_ms))
       const shown = await one.inspect('k')
       assert.ok(shown !== null && shown.remainingMs > 50_000 && shown.remainingMs <= 60_000)
-      assert.deepEqual(await other.release(grantOf('k', 'a')), { is: 'released' })
+      assert.deepEqual(await other.release(makeGrant('k', 'a')), { is: 'released' })
     },
   },
 ]
 
-const upkeep: Case[] = [
+const upkeep: SqliteCase[] = [
   {
     name: 'prune keeps a token that is ahead of the clock, which would move those of all keys',
-    async run({ open }) {
+    async run({ createStore: open }) {
       const store = open()
-      await store.acquire(request('ahead', 'a', { tokenFloor: 9e15 }))
-      await store.release(grantOf('ahead', 'a'))
+      await store.acquire(makeAcquireRequest('ahead', 'a', { tokenFloor: 9e15 }))
+      await store.release(makeGrant('ahead', 'a'))
       assert.equal(await store.prune({ olderThanMs: 0 }), 0)
-      const another = await store.acquire(request('another', 'a'))
+      const another = await store.acquire(makeAcquireRequest('another', 'a'))
       assert.ok(another.is === 'granted' && another.token < 9e15)
-      const again = await store.acquire(request('ahead', 'b'))
+      const again = await store.acquire(makeAcquireRequest('ahead', 'b'))
       assert.ok(again.is === 'granted' && again.token === 9e15 + 1)
     },
   },
   {
     name: 'prune forgets free keys only, and after the retention by itself',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const store = open({ retentionMs: 0, endedRetentionMs: 60_000 })
-      await store.acquire(request('held', 'a'))
+      await store.acquire(makeAcquireRequest('held', 'a'))
       await store.withdraw('ended', 'z')
       for (let round = 0; round < 300; round++) {
-        await store.acquire(request(`free-${round}`, 'a'))
-        await store.release(grantOf(`free-${round}`, 'a'))
+        await store.acquire(makeAcquireRequest(`free-${round}`, 'a'))
+        await store.release(makeGrant(`free-${round}`, 'a'))
       }
       const count = () => Number(Object.values(raw().prepare('SELECT count(*) FROM holdfast_lease').get() as object)[0])
       await waitUntil(() => count() < 302)
       await store.prune()
       assert.equal(count(), 2)
       assert.ok((await store.inspect('held'))?.state === 'held')
-      const refused = await store.acquire(request('ended', 'z'))
+      const refused = await store.acquire(makeAcquireRequest('ended', 'z'))
       assert.ok(refused.is === 'held' && refused.because === 'ended')
       await assert.rejects(store.prune({ olderThanMs: Number.NaN }), /olderThanMs must be/)
     },
   },
   {
     name: 'G11 list gives every key once, in the order of its bytes, over many pages',
-    async run({ open }) {
+    async run({ createStore: open }) {
       const store = open()
       const names = [
         'ä',
@@ -380,7 +386,7 @@ const upkeep: Case[] = [
         '\uffff',
         ...Array.from({ length: 450 }, (_, index) => `n/${index}`),
       ]
-      await Promise.all(names.map((key) => store.acquire(request(key, 'a'))))
+      await Promise.all(names.map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
       const listed: string[] = []
       for await (const { key } of store.list()) listed.push(key)
       assert.deepEqual(
@@ -397,10 +403,12 @@ const upkeep: Case[] = [
   },
   {
     name: 'renew takes a thousand leases, in order',
-    async run({ open }) {
+    async run({ createStore: open }) {
       const store = open()
       const keys = Array.from({ length: 1_000 }, (_, index) => `k${index}`)
-      await Promise.all(keys.filter((_, index) => index % 3 > 0).map((key) => store.acquire(request(key, 'a'))))
+      await Promise.all(
+        keys.filter((_, index) => index % 3 > 0).map((key) => store.acquire(makeAcquireRequest(key, 'a'))),
+      )
       const outcomes = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: 5_000 })))
       assert.deepEqual(
         outcomes.map(({ is }) => is),
@@ -411,18 +419,18 @@ const upkeep: Case[] = [
   },
   {
     name: 'a release wakes a watcher on another connection, and its watch ends with the signal',
-    async run({ open }) {
+    async run({ createStore: open }) {
       const [holder, waiter] = [open(), open()]
-      await holder.acquire(request('k', 'a'))
+      await holder.acquire(makeAcquireRequest('k', 'a'))
       const end = new AbortController()
       const watch = waiter.watch('k', { claim: 'b', signal: end.signal })[Symbol.asyncIterator]()
       let woken = false
       const wakeUp = watch.next().then(({ done }) => {
         woken = done !== true
       })
-      await holder.acquire(request('other', 'x'))
+      await holder.acquire(makeAcquireRequest('other', 'x'))
       assert.equal(woken, false)
-      await holder.release(grantOf('k', 'a'))
+      await holder.release(makeGrant('k', 'a'))
       await wakeUp
       assert.equal(woken, true)
       const last = watch.next()
@@ -432,12 +440,12 @@ const upkeep: Case[] = [
   },
 ]
 
-export const storeCases: readonly Case[] = [
-  ...openingCases,
+export const storeCases: readonly SqliteCase[] = [
+  ...openFileCases,
   ...waiting,
   ...faults,
   ...time,
   ...upkeep,
   ...limitCases,
-  ...storedCases,
+  ...goldenDataCases,
 ]

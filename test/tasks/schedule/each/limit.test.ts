@@ -4,33 +4,33 @@ import { fixed, type LeaseEvent, type OperatorClient, scheduleEach } from '../..
 import { HealthReader } from '../../../../src/tasks/health/health-reader.js'
 import { detectProblems } from '../../../../src/tasks/health/problems.js'
 import type { FaultyCall } from '../../../../src/testing/index.js'
-import { contextOf, DAY, HOUR, MINUTE, pause, SECOND } from '../../health/world.js'
-import { AT_10, Tenants } from './tenants.js'
+import { DAY, getClientContext, HOUR, MINUTE, SECOND, sleepOn } from '../../health/observed-cluster.js'
+import { HOURLY_AT_10, TenantCluster } from './tenant-cluster.js'
 
 const IDS = [1, 2, 3, 4, 5, 6]
 const DAILY = '10 0 * * *'
-let world: Tenants
+let world: TenantCluster
 beforeEach(() => {
-  world = new Tenants()
-  world.add(DAILY, ...IDS)
+  world = new TenantCluster()
+  world.upsertEntries(DAILY, ...IDS)
   world.runMs = 2 * MINUTE
 })
 
-const waiting = () => IDS.filter((id) => world.minutesOf(id).length === 0)
+const waiting = () => IDS.filter((id) => world.scheduledMinutes(id).length === 0)
 const last = () => waiting().at(-1) ?? expect.unreachable()
-const troubles = () => world.troubles.map((event) => `${event.type} ${Object(event).key}`)
+const troubles = () => world.warningEvents.map((event) => `${event.type} ${Object(event).key}`)
 const countFor = (key: string, calls: readonly FaultyCall[]) =>
   calls.filter(({ request }) => JSON.stringify(request).includes(key)).length
-const expectEachRanOnce = () => expect(IDS.map((id) => world.minutesOf(id))).toEqual(IDS.map(() => [10]))
+const expectEachRanOnce = () => expect(IDS.map((id) => world.scheduledMinutes(id))).toEqual(IDS.map(() => [10]))
 
 describe('the limit', () => {
   it('bounds the working runs of three processes, and waiting uses up neither maxHoldMs nor maxLateMs', async () => {
-    for (let count = 0; count < 3; count++) world.worker({ limit: 2, maxHoldMs: 2.5 * MINUTE, maxLateMs: 0 })
+    for (let count = 0; count < 3; count++) world.startWorker({ limit: 2, maxHoldMs: 2.5 * MINUTE, maxLateMs: 0 })
     await world.advanceTo(10 * MINUTE)
-    expect(await world.watch(6.1 * MINUTE, 10 * SECOND)).toEqual([''])
+    expect(await world.watchProblems(6.1 * MINUTE, 10 * SECOND)).toEqual([''])
     expectEachRanOnce()
-    expect([world.mostAtOnce, world.working, world.troubles]).toEqual([2, [], []])
-    expect((await world.keys()).filter((key) => !key.endsWith('#last'))).toEqual([])
+    expect([world.peakConcurrency, world.activeRuns, world.warningEvents]).toEqual([2, [], []])
+    expect((await world.listKeys()).filter((key) => !key.endsWith('#last'))).toEqual([])
   })
 
   it.each([1, 2])(
@@ -44,19 +44,20 @@ describe('the limit', () => {
         minHoldMs: MINUTE,
         renew: false,
       }
-      for (let count = 0; count < processes; count++) world.worker({ limit: 2, maxHoldMs: HOUR, renew: true }, client)
+      for (let count = 0; count < processes; count++)
+        world.startWorker({ limit: 2, maxHoldMs: HOUR, renew: true }, client)
       await world.advanceTo(16.1 * MINUTE)
       expectEachRanOnce()
-      expect([world.mostAtOnce, world.working, world.troubles]).toEqual([2, [], []])
+      expect([world.peakConcurrency, world.activeRuns, world.warningEvents]).toEqual([2, [], []])
     },
   )
 
   it('lets many short runs share the permits, and leaves each of two processes a part of them', async () => {
-    world.add(DAILY, ...Array(200).keys())
+    world.upsertEntries(DAILY, ...Array(200).keys())
     world.runMs = 50
-    const workers = [world.worker({ limit: 4 }), world.worker({ limit: 4 })]
+    const workers = [world.startWorker({ limit: 4 }), world.startWorker({ limit: 4 })]
     await world.advanceTo(10 * MINUTE + 4 * SECOND)
-    expect([world.runs.length, world.mostAtOnce]).toEqual([200, 4])
+    expect([world.runs.length, world.peakConcurrency]).toEqual([200, 4])
     expect(new Set(world.runs.map(({ holder }) => holder)).size).toBe(2)
     const calls = workers.flatMap(({ network }) => network.calls)
     expect(countFor('sync#permits', calls)).toBeLessThan(100)
@@ -65,169 +66,169 @@ describe('the limit', () => {
   it('above 1 is refused at the call on a store without semaphores', () => {
     world.store = { ...world.store, capabilities: { ...world.store.capabilities, limit: false } }
     for (const method of ['acquire', 'renew', 'release', 'withdraw', 'close']) Object(world.store)[method] ??= () => {}
-    expect(() => world.worker({ limit: 2 })).toThrow(/limit must be 1 on the memory store/)
+    expect(() => world.startWorker({ limit: 2 })).toThrow(/limit must be 1 on the memory store/)
   })
 
   it('also applies to the restart that follows the record of a crash', async () => {
-    const first = world.worker({ limit: 2, restartInterrupted: true })
+    const first = world.startWorker({ limit: 2, restartInterrupted: true })
     await world.advanceTo(10.5 * MINUTE)
-    world.worker({ limit: 2, restartInterrupted: true })
+    world.startWorker({ limit: 2, restartInterrupted: true })
     world.crash(first)
     await world.advanceTo(20 * MINUTE)
-    expect([world.runs.length, world.mostAtOnce, world.working]).toEqual([8, 2, []])
+    expect([world.runs.length, world.peakConcurrency, world.activeRuns]).toEqual([8, 2, []])
   })
 
   it('interrupts a run whose permit is lost', async () => {
-    world.worker({ limit: 2 })
+    world.startWorker({ limit: 2 })
     await world.advanceTo(10.5 * MINUTE)
-    await world.finish(world.operator.revoke('sync#permits'))
+    await world.advanceUntilSettled(world.operator.revoke('sync#permits'))
     await world.advance(20 * SECOND)
     expect(world.runs.map(({ end }) => end)).toEqual(['aborted', 'aborted', undefined, undefined])
-    expect(world.troubles.filter(({ type }) => type === 'run-interrupted')).toMatchObject(
+    expect(world.warningEvents.filter(({ type }) => type === 'run-interrupted')).toMatchObject(
       Array(2).fill({ because: 'lease-ended' }),
     )
   })
 
   it('keeps a run from working if its permit is lost while its start is being recorded', async () => {
-    world.remove(2, 3, 4, 5, 6)
-    const { network } = world.worker({ limit: 1, renewEveryMs: SECOND })
+    world.removeEntries(2, 3, 4, 5, 6)
+    const { network } = world.startWorker({ limit: 1, renewEveryMs: SECOND })
     await world.advanceTo(9 * MINUTE)
     network.next('acquire', {}, {}, { delayAfterMs: 1.8 * SECOND }) // the permit, the lease and the start
     await world.advanceTo(10 * MINUTE + 100)
-    await world.finish(world.operator.revoke('sync#permits', { force: true }))
+    await world.advanceUntilSettled(world.operator.revoke('sync#permits', { force: true }))
     await world.advanceTo(11 * MINUTE)
     expect([world.runs, troubles()]).toEqual([[], expect.arrayContaining(['run-skipped sync:1'])])
   })
 
   it('gives the permit of a run that reaches maxHoldMs to the next entry', async () => {
     world.runMs = DAY
-    world.worker({ limit: 2, maxHoldMs: MINUTE })
+    world.startWorker({ limit: 2, maxHoldMs: MINUTE })
     await world.advanceTo(14 * MINUTE)
     expectEachRanOnce()
   })
 
   it('lets a run finish at close with finishOnShutdown, and starts no waiting run', async () => {
     world.runMs = 5 * SECOND
-    const { leases } = world.worker({ limit: 2, finishOnShutdown: true })
+    const { leases } = world.startWorker({ limit: 2, finishOnShutdown: true })
     await world.advanceTo(10 * MINUTE + SECOND)
-    await world.finish(leases.close())
-    expect([world.runs.map(({ end }) => end), world.troubles]).toEqual([['finished', 'finished'], []])
-    expect(await world.keys()).not.toContain('sync#permits')
+    await world.advanceUntilSettled(leases.close())
+    expect([world.runs.map(({ end }) => end), world.warningEvents]).toEqual([['finished', 'finished'], []])
+    expect(await world.listKeys()).not.toContain('sync#permits')
   })
 
   it('does not let a failed run keep its permit until its next attempt', async () => {
     world.runMs = SECOND
-    world.fails = () => true
-    world.worker({ limit: 1, retryFailed: fixed({ delayMs: MINUTE, maxAttempts: 2 }) })
+    world.shouldFail = () => true
+    world.startWorker({ limit: 1, retryFailed: fixed({ delayMs: MINUTE, maxAttempts: 2 }) })
     await world.advanceTo(10.5 * MINUTE)
     expectEachRanOnce()
     await world.advanceTo(15 * MINUTE)
-    expect([world.runs.length, world.mostAtOnce]).toEqual([12, 1])
+    expect([world.runs.length, world.peakConcurrency]).toEqual([12, 1])
   })
 })
 
 describe('a run that waits for a permit', () => {
   it.each(['shutdown', 'crash'])('is started by another process after a %s, without a warning', async (how) => {
-    const first = world.worker({ limit: 2 })
+    const first = world.startWorker({ limit: 2 })
     await world.advanceTo(11 * MINUTE)
-    const cut = world.working.map(({ id }) => `run-interrupted sync:${id}`)
+    const cut = world.activeRuns.map(({ id }) => `run-interrupted sync:${id}`)
     if (how === 'crash') world.crash(first)
-    else await world.finish(first.leases.close())
-    world.worker({ limit: 2 })
+    else await world.advanceUntilSettled(first.leases.close())
+    world.startWorker({ limit: 2 })
     await world.advanceTo(20 * MINUTE)
     expectEachRanOnce()
     expect(troubles().sort()).toEqual(cut.sort())
   })
 
   it.each(['0 12 * * *', '*/5 * * * *', '*/30 10-11 0 * * *'])('survives an edit to %s', async (cron) => {
-    for (let count = 0; count < 2; count++) world.worker({ limit: 2, maxLateMs: 0 })
+    for (let count = 0; count < 2; count++) world.startWorker({ limit: 2, maxLateMs: 0 })
     await world.advanceTo(13 * MINUTE)
     const id = last()
-    world.add(cron, id)
+    world.upsertEntries(cron, id)
     await world.advanceTo(14.5 * MINUTE)
-    expect([world.minutesOf(id), world.troubles]).toEqual([[10], []])
+    expect([world.scheduledMinutes(id), world.warningEvents]).toEqual([[10], []])
   })
 
   it('survives an edit and then a deploy', async () => {
-    const first = world.worker({ limit: 2 })
+    const first = world.startWorker({ limit: 2 })
     await world.advanceTo(11 * MINUTE)
     const id = last()
-    world.add('0 12 * * *', id)
+    world.upsertEntries('0 12 * * *', id)
     await world.advanceTo(11.5 * MINUTE)
-    await world.finish(first.leases.close())
-    world.worker({ limit: 2 })
+    await world.advanceUntilSettled(first.leases.close())
+    world.startWorker({ limit: 2 })
     await world.advanceTo(20 * MINUTE)
-    expect([world.minutesOf(id), troubles().filter((line) => line.endsWith(`:${id}`))]).toEqual([[10], []])
-    expect((await world.details(id))?.pattern).toBe('0 12 * * *')
+    expect([world.scheduledMinutes(id), troubles().filter((line) => line.endsWith(`:${id}`))]).toEqual([[10], []])
+    expect((await world.readScheduleDetails(id))?.pattern).toBe('0 12 * * *')
   })
 
   it.each(['removal', 'pause'])('is dropped by a %s, without an event', async (how) => {
-    for (let count = 0; count < 2; count++) world.worker({ limit: 2 })
+    for (let count = 0; count < 2; count++) world.startWorker({ limit: 2 })
     await world.advanceTo(11 * MINUTE)
     const id = last()
-    if (how === 'removal') world.remove(id)
-    else await world.act('pause', `sync:${id}`)
+    if (how === 'removal') world.removeEntries(id)
+    else await world.operate('pause', `sync:${id}`)
     await world.advanceTo(13 * MINUTE)
-    if (how === 'pause') await world.act('resume', `sync:${id}`)
+    if (how === 'pause') await world.operate('resume', `sync:${id}`)
     await world.advanceTo(20 * MINUTE)
-    expect([waiting(), world.troubles, await world.problems()]).toEqual([[id], [], []])
+    expect([waiting(), world.warningEvents, await world.readProblems()]).toEqual([[id], [], []])
   })
 
   it('leaves the queue when its entry is removed, so that the next entry gets the permit', async () => {
-    world.add('11 0 * * *', 'next')
-    world.worker({ limit: 1 })
+    world.upsertEntries('11 0 * * *', 'next')
+    world.startWorker({ limit: 1 })
     await world.advanceTo(10.5 * MINUTE)
-    world.remove(...waiting())
+    world.removeEntries(...waiting())
     await world.advanceTo(12.5 * MINUTE)
-    expect(world.working).toMatchObject([{ id: 'next' }])
+    expect(world.activeRuns).toMatchObject([{ id: 'next' }])
   })
 
   it('is dropped by a pause that comes just before its permit', async () => {
-    world.remove(3, 4, 5, 6)
-    world.worker({ limit: 1 })
+    world.removeEntries(3, 4, 5, 6)
+    world.startWorker({ limit: 1 })
     await world.advanceTo(12 * MINUTE - SECOND)
     const [id = 0] = waiting()
-    await world.act('pause', `sync:${id}`)
+    await world.operate('pause', `sync:${id}`)
     await world.advanceTo(20 * MINUTE)
-    expect([world.runs.length, (await world.details(id))?.runs]).toEqual([1, []])
+    expect([world.runs.length, (await world.readScheduleDetails(id))?.runs]).toEqual([1, []])
   })
 
   it('gives way to a later time, also across an edit, and the others are reported as skipped', async () => {
-    world.remove(...IDS)
-    world.add(DAILY, 'long')
-    world.add('11-13 0 * * *', 'short')
+    world.removeEntries(...IDS)
+    world.upsertEntries(DAILY, 'long')
+    world.upsertEntries('11-13 0 * * *', 'short')
     world.runMs = 5 * MINUTE
-    world.worker({ limit: 1, maxLateMs: 0 })
+    world.startWorker({ limit: 1, maxLateMs: 0 })
     await world.advanceTo(14 * MINUTE)
-    world.add('0 12 * * *', 'short')
+    world.upsertEntries('0 12 * * *', 'short')
     await world.advanceTo(16 * MINUTE)
-    expect(world.minutesOf('short')).toEqual([13])
+    expect(world.scheduledMinutes('short')).toEqual([13])
     expect(troubles()).toEqual(['run-skipped sync:short', 'run-skipped sync:short'])
   })
 
   it('is reported as skipped by a process that comes up after maxLateMs, and still starts in the other', async () => {
-    world.worker({ limit: 2, maxLateMs: MINUTE })
+    world.startWorker({ limit: 2, maxLateMs: MINUTE })
     await world.advanceTo(13 * MINUTE)
-    world.worker({ limit: 2, maxLateMs: MINUTE })
+    world.startWorker({ limit: 2, maxLateMs: MINUTE })
     await world.advanceTo(20 * MINUTE)
     expectEachRanOnce()
-    expect(world.troubles).toMatchObject(Array(2).fill({ type: 'run-skipped' }))
+    expect(world.warningEvents).toMatchObject(Array(2).fill({ type: 'run-skipped' }))
   })
 
   it('does not excuse later times once another process has started it', async () => {
-    world.remove(...IDS)
-    world.add('10,15 0 * * *', 1)
+    world.removeEntries(...IDS)
+    world.upsertEntries('10,15 0 * * *', 1)
     world.runMs = DAY
-    const workers = [world.worker({ limit: 2, maxLateMs: 0 }), world.worker({ limit: 2, maxLateMs: 0 })]
+    const workers = [world.startWorker({ limit: 2, maxLateMs: 0 }), world.startWorker({ limit: 2, maxLateMs: 0 })]
     await world.advanceTo(20 * MINUTE)
     world.crash(workers.find(({ name }) => name === world.runs[0]?.holder) ?? expect.unreachable())
     await world.advanceTo(25 * MINUTE)
-    expect(world.minutesOf(1)).toEqual([10])
+    expect(world.scheduledMinutes(1)).toEqual([10])
   })
 
   it('costs no more requests than an idle schedule', async () => {
     world.runMs = DAY
-    const { network } = world.worker({ limit: 1 })
+    const { network } = world.startWorker({ limit: 1 })
     await world.advanceTo(11 * MINUTE)
     const before = network.calls.length
     await world.advance(5 * MINUTE)
@@ -237,102 +238,104 @@ describe('a run that waits for a permit', () => {
 
   it('shows as missed after an hour, and the permits are never stuck', async () => {
     world.runMs = DAY
-    for (let count = 0; count < 2; count++) world.worker({ limit: 1, ttlMs: 10 * MINUTE })
+    for (let count = 0; count < 2; count++) world.startWorker({ limit: 1, ttlMs: 10 * MINUTE })
     await world.advanceTo(69 * MINUTE)
-    const reader = new HealthReader(contextOf(world.observer))
+    const reader = new HealthReader(getClientContext(world.observer))
     for (const prefix of ['', 'sync', 'sync:', `sync:${last()}`])
-      expect(detectProblems(await world.finish(reader.readAndWatchStuckKeys({ prefix }, MINUTE, 2 * SECOND)))).toEqual(
-        [],
-      )
+      expect(
+        detectProblems(await world.advanceUntilSettled(reader.readAndWatchStuckKeys({ prefix }, MINUTE, 2 * SECOND))),
+      ).toEqual([])
     await world.advanceTo(71 * MINUTE)
-    expect(await world.problems()).toEqual(
+    expect(await world.readProblems()).toEqual(
       Array(5).fill(expect.stringMatching(/^Run missed.*waiting for a concurrency slot/)),
     )
   })
 
   it('shows as missed when no permit is in use', async () => {
-    const only = world.worker({ limit: 2 })
+    const only = world.startWorker({ limit: 2 })
     await world.advanceTo(11 * MINUTE)
-    await world.finish(only.leases.close())
+    await world.advanceUntilSettled(only.leases.close())
     await world.advance(SECOND)
-    expect(await world.problems()).toEqual(Array(4).fill(expect.stringMatching(/^Run missed.*no process has started/)))
+    expect(await world.readProblems()).toEqual(
+      Array(4).fill(expect.stringMatching(/^Run missed.*no process has started/)),
+    )
   })
 })
 
 describe('a further attempt or a restart that waits for a permit', () => {
   beforeEach(() => {
-    world.remove(...IDS)
-    world.add(AT_10, 'failing')
-    world.add('13 0 * * *', 'long')
-    world.fails = ({ id }) => id === 'failing'
+    world.removeEntries(...IDS)
+    world.upsertEntries(HOURLY_AT_10, 'failing')
+    world.upsertEntries('13 0 * * *', 'long')
+    world.shouldFail = ({ id }) => id === 'failing'
   })
   const options = { limit: 1, retryFailed: fixed({ delayMs: 2 * MINUTE, maxAttempts: 2 }) }
 
   it('is no problem, causes no extra requests, and is started by the next process', async () => {
-    const first = world.worker(options)
+    const first = world.startWorker(options)
     await world.advanceTo(12.5 * MINUTE)
     world.runMs = HOUR
     await world.advanceTo(14.5 * MINUTE)
     const before = first.network.calls.length
-    expect(await world.watch(10 * MINUTE, 30 * SECOND)).toEqual([''])
+    expect(await world.watchProblems(10 * MINUTE, 30 * SECOND)).toEqual([''])
     expect(first.network.calls.length - before).toBeLessThan(200)
     world.runMs = SECOND
-    await world.finish(first.leases.close())
-    world.worker(options)
+    await world.advanceUntilSettled(first.leases.close())
+    world.startWorker(options)
     await world.advance(MINUTE)
-    expect(world.minutesOf('failing')).toEqual([10, 10])
+    expect(world.scheduledMinutes('failing')).toEqual([10, 10])
   })
 
   it('is given up for the next scheduled time', async () => {
-    world.worker(options)
+    world.startWorker(options)
     await world.advanceTo(12.5 * MINUTE)
     world.runMs = HOUR
     await world.advanceTo(74 * MINUTE)
-    expect(world.minutesOf('failing')).toEqual([10, 70])
+    expect(world.scheduledMinutes('failing')).toEqual([10, 70])
     expect(troubles()).toEqual(['work-failed sync:failing', 'run-given-up sync:failing'])
   })
 
   it('is followed by a time that has passed during its wait, however late that time is', async () => {
     world.rows = []
-    world.add('1,4 * * * *', 'short')
-    world.add('2 * * * *', 'long')
+    world.upsertEntries('1,4 * * * *', 'short')
+    world.upsertEntries('2 * * * *', 'long')
     world.runMs = 4 * MINUTE
-    world.worker({ limit: 1, maxLateMs: 10 * SECOND, restartInterrupted: true })
+    world.startWorker({ limit: 1, maxLateMs: 10 * SECOND, restartInterrupted: true })
     await world.advanceTo(2 * MINUTE + 10 * SECOND)
-    await world.finish(world.operator.revoke('sync:short', { force: true }))
+    await world.advanceUntilSettled(world.operator.revoke('sync:short', { force: true }))
     await world.advanceTo(5 * MINUTE)
-    expect(world.working).toMatchObject([{ id: 'long' }])
+    expect(world.activeRuns).toMatchObject([{ id: 'long' }])
     world.runMs = SECOND
     await world.advanceTo(8 * MINUTE)
-    expect(world.minutesOf('short')).toEqual([1, 1, 4])
+    expect(world.scheduledMinutes('short')).toEqual([1, 1, 4])
   })
 
   it('is not taken for a run that a shutdown has left unfinished', async () => {
-    world.add(DAILY, 'failing', 'long')
+    world.upsertEntries(DAILY, 'failing', 'long')
     world.runMs = 20 * MINUTE
-    const first = world.worker(options)
+    const first = world.startWorker(options)
     await world.advanceTo(11 * MINUTE)
-    await world.finish(first.leases.close())
+    await world.advanceUntilSettled(first.leases.close())
     // The entry that has not run yet gets the permit first.
-    const others = world.rows.filter(({ id }) => world.minutesOf(id).length === 0)
-    world.worker({ ...options, list: () => (world.runs.length === 1 ? others : world.rows) })
+    const others = world.rows.filter(({ id }) => world.scheduledMinutes(id).length === 0)
+    world.startWorker({ ...options, list: () => (world.runs.length === 1 ? others : world.rows) })
     await world.advance(SECOND)
-    world.worker(options)
-    expect(await world.watch(10 * MINUTE, 30 * SECOND)).toEqual([''])
+    world.startWorker(options)
+    expect(await world.watchProblems(10 * MINUTE, 30 * SECOND)).toEqual([''])
   })
 })
 
 describe('an entry whose runs are requested one after another', () => {
   /** Counts the runs of a job that keeps failing for half a minute. Its own worker requests a run after each failure. */
   async function failingRuns(options: { limit?: number }, retry: boolean): Promise<number> {
-    const tenants = new Tenants()
-    tenants.add('1 * * * *', 1)
+    const tenants = new TenantCluster()
+    tenants.upsertEntries('1 * * * *', 1)
     tenants.runMs = 100
-    tenants.fails = () => true
+    tenants.shouldFail = () => true
     const onEvent = ({ type }: LeaseEvent): void => {
       if (type === 'work-failed') void (leases as OperatorClient).runNow('sync:1', { retry })
     }
-    const { leases } = tenants.worker(options, { onEvent })
+    const { leases } = tenants.startWorker(options, { onEvent })
     await tenants.advanceTo(1.5 * MINUTE)
     return tenants.runs.length
   }
@@ -346,25 +349,25 @@ describe('an entry whose runs are requested one after another', () => {
     let runs = 0
     scheduleEach(node.leases, 'sync', { list: () => [{ id: 1, cron: '1 * * * *' }], limit: 3 }, async () => {
       runs++
-      await pause(node, SECOND)
+      await sleepOn(node, SECOND)
       await world.operator.runNow('sync:1')
     })
-    await world.until(() => runs === 2) // the first request waits for a poll
+    await world.advanceUntil(() => runs === 2) // the first request waits for a poll
     // Each run takes a second, and is followed by the shortest pause of 250 ms.
-    expect(await world.until(() => runs === 12)).toBeLessThan(13 * SECOND)
+    expect(await world.advanceUntil(() => runs === 12)).toBeLessThan(13 * SECOND)
   })
 })
 
 it('a time that is missed in an outage is not blamed on the limit, although its entry waited for a permit', async () => {
-  world.remove(...IDS)
-  world.add('*/10 * * * *', 1, 2)
-  const { network } = world.worker({ limit: 1 })
+  world.removeEntries(...IDS)
+  world.upsertEntries('*/10 * * * *', 1, 2)
+  const { network } = world.startWorker({ limit: 1 })
   await world.advanceTo(11 * MINUTE)
-  const waiter = world.minutesOf(1).includes(10) ? 2 : 1
+  const waiter = world.scheduledMinutes(1).includes(10) ? 2 : 1
   network.always('inspect', { dropBefore: 'error' })
   await world.advanceTo(21 * MINUTE)
   network.heal()
   await world.advanceTo(29 * MINUTE)
-  const skipped = world.troubles.filter((event) => event.type === 'run-skipped' && event.key === `sync:${waiter}`)
-  expect([world.minutesOf(waiter), skipped]).toMatchObject([[20], [{ because: 'store-failed' }]])
+  const skipped = world.warningEvents.filter((event) => event.type === 'run-skipped' && event.key === `sync:${waiter}`)
+  expect([world.scheduledMinutes(waiter), skipped]).toMatchObject([[20], [{ because: 'store-failed' }]])
 })

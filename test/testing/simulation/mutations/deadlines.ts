@@ -4,7 +4,7 @@ import type { Mutation } from '../mutations.js'
 const lease = 'client/lease-handle.js'
 const loop = 'client/acquire-loop.js'
 
-export const deadlines: readonly Mutation[] = [
+export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'grant-counted-from-the-reply',
     guard: 'the deadline counts from when the answered request was sent',

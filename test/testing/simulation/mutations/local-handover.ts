@@ -1,7 +1,7 @@
 // The guards of local handovers, in which a key changes hands before the store knows.
 import type { Mutation } from '../mutations.js'
 
-export const localHandover: readonly Mutation[] = [
+export const localHandoverMutations: readonly Mutation[] = [
   {
     name: 'handover-token-issued-again',
     guard: 'the token after each grant is reserved for a local handover',

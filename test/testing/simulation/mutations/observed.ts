@@ -1,7 +1,7 @@
 // The guards of observed expiry behind G1 and G2.
 import type { Mutation } from '../mutations.js'
 
-export const observed: readonly Mutation[] = [
+export const observedExpiryMutations: readonly Mutation[] = [
   {
     name: 'old-heartbeat-counts',
     guard: 'a heartbeat begins the wait anew',

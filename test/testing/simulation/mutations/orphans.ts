@@ -6,7 +6,7 @@ const loop = 'client/acquire-loop.js'
 const queue = 'client/local-queue.js'
 const protocol = 'protocol/protocol.js'
 
-export const orphans: readonly Mutation[] = [
+export const orphanMutations: readonly Mutation[] = [
   {
     name: 'given-up-acquire-not-withdrawn',
     guard: 'an acquire that was given up is withdrawn',

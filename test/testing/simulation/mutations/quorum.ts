@@ -3,7 +3,7 @@ import type { Mutation } from '../mutations.js'
 
 const vote = 'stores/quorum/leases/vote.js'
 
-export const quorum: readonly Mutation[] = [
+export const quorumMutations: readonly Mutation[] = [
   {
     name: 'half-is-a-majority',
     guard: 'two of four nodes are no majority',

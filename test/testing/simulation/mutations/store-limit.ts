@@ -116,4 +116,8 @@ const guards: readonly Omit<Mutation, 'scenario' | 'seeds'>[] = [
   },
 ]
 
-export const storeLimit: readonly Mutation[] = guards.map((guard) => ({ ...guard, scenario: 'limit', seeds: 60 }))
+export const storeLimitMutations: readonly Mutation[] = guards.map((guard) => ({
+  ...guard,
+  scenario: 'limit',
+  seeds: 60,
+}))

@@ -3,7 +3,7 @@ import type { Mutation } from '../mutations.js'
 
 const protocol = 'protocol/protocol.js'
 
-export const store: readonly Mutation[] = [
+export const storeMutations: readonly Mutation[] = [
   {
     name: 'no-exclusion',
     guard: 'a live lease is refused to others',

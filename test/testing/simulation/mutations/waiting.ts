@@ -4,7 +4,7 @@ import type { Mutation } from '../mutations.js'
 const queue = 'client/local-queue.js'
 const protocol = 'protocol/protocol.js'
 
-export const waiting: readonly Mutation[] = [
+export const waitingMutations: readonly Mutation[] = [
   {
     name: 'queue-not-left',
     guard: 'a claim that is withdrawn leaves the queue',

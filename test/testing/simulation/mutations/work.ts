@@ -1,7 +1,7 @@
 // The guards behind G7, G10 and the sharing of results: the fence, and outcomes that reach the caller.
 import type { Mutation } from '../mutations.js'
 
-export const work: readonly Mutation[] = [
+export const workMutations: readonly Mutation[] = [
   {
     name: 'loss-kept-quiet',
     guard: 'a loss that is known by the time of the release rejects',

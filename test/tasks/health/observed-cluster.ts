@@ -9,9 +9,9 @@ import { Cluster, MIDNIGHT, type Node } from '../cluster.js'
 
 export const [SECOND, MINUTE, HOUR, DAY] = [1_000, 60_000, 3_600_000, 86_400_000]
 
-export const contextOf = ({ leases }: Pick<Node, 'leases'>): ClientContext => Object(leases).internals.context
+export const getClientContext = ({ leases }: Pick<Node, 'leases'>): ClientContext => Object(leases).internals.context
 
-export const pause = ({ process }: Node, ms: number): Promise<void> => sleep(process.clock, ms)
+export const sleepOn = ({ process }: Node, ms: number): Promise<void> => sleep(process.clock, ms)
 
 export class ObservedCluster extends Cluster {
   readonly observer = this.start({ holder: 'operator' })
@@ -21,35 +21,35 @@ export class ObservedCluster extends Cluster {
     return this.advance(ms - this.time.nowMs)
   }
 
-  act(action: 'runNow' | 'pause' | 'resume' | 'forget', name = 'job'): Promise<boolean> {
-    return this.finish((this.observer.leases as OperatorClient)[action](name))
+  operate(action: 'runNow' | 'pause' | 'resume' | 'forget', name = 'job'): Promise<boolean> {
+    return this.advanceUntilSettled((this.observer.leases as OperatorClient)[action](name))
   }
 
-  facts() {
-    return this.finish(new HealthReader(contextOf(this.observer)).read())
+  readHealth() {
+    return this.advanceUntilSettled(new HealthReader(getClientContext(this.observer)).read())
   }
 
-  async task<Kind extends TaskStatus['kind']>(kind: Kind) {
-    return (await this.facts()).tasks.find((task) => task.kind === kind) as Extract<TaskStatus, { kind: Kind }>
+  async readTaskStatus<Kind extends TaskStatus['kind']>(kind: Kind) {
+    return (await this.readHealth()).tasks.find((task) => task.kind === kind) as Extract<TaskStatus, { kind: Kind }>
   }
 
-  async problems(): Promise<string[]> {
-    return detectProblems(await this.facts()).map(({ name, detail }) => `${name}: ${detail}`)
+  async readProblems(): Promise<string[]> {
+    return detectProblems(await this.readHealth()).map(({ name, detail }) => `${name}: ${detail}`)
   }
 
   /** The names of the problems at each of the reads during `ms`. A read without a problem gives an empty string. */
-  async watch(ms: number, everyMs = 2 * SECOND): Promise<string[]> {
+  async watchProblems(ms: number, everyMs = 2 * SECOND): Promise<string[]> {
     const seen = new Set<string>()
     for (const untilMs = this.time.nowMs + ms; this.time.nowMs < untilMs; await this.advance(everyMs))
-      seen.add((await this.problems()).map((problem) => problem.split(':')[0]).join())
+      seen.add((await this.readProblems()).map((problem) => problem.split(':')[0]).join())
     return [...seen]
   }
 
-  async keys(): Promise<string[]> {
+  async listKeys(): Promise<string[]> {
     const keys: string[] = []
     for await (const { key } of this.store.list()) keys.push(key)
     return keys
   }
 }
 
-export const sinceMidnight = (date: Date): number => date.getTime() - MIDNIGHT
+export const msSinceMidnight = (date: Date): number => date.getTime() - MIDNIGHT

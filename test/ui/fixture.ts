@@ -8,16 +8,16 @@ import { createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { createUi } from '../../src/ui/index.js'
-import { listOf } from './answers.js'
 import { newPage } from './browser.js'
+import { fetchListView } from './requests.js'
 
-export function world() {
+export function createUiFixture() {
   const clock = new VirtualClock()
   const store = memoryStore({ clock })
   const leases = createLeases({ store, clock, holder: 'web-1', onEvent() {} })
   const ui = createUi({ leases })
   const open = async (): Promise<Page> => {
-    await clock.advanceUntil(listOf(ui))
+    await clock.advanceUntil(fetchListView(ui))
     const server = createServer(ui)
     await once(server.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => server.close().closeAllConnections())

@@ -2,10 +2,10 @@
 import { promisify } from 'node:util'
 import { expect, it, type MockInstance, onTestFinished, vi } from 'vitest'
 import * as warnings from '../../../../src/core/warnings.js'
-import { CALLBACK_CELLS, type Column } from './late-table.js'
-import { fresh, insert } from './lock-waits.js'
+import { CALLBACK_OUTCOMES, type CallbackScenario } from './late-table.js'
+import { insertNoteSql, uniqueName } from './lock-waits.js'
 
-export const FAILURE = new Error('another branch has failed')
+export const BRANCH_FAILURE = new Error('another branch has failed')
 
 type Later = () => unknown
 
@@ -47,7 +47,7 @@ function formsOf(borrowed: unknown): Forms {
     send,
     withCallback: promisify((sql: string, done: () => void) => void (isMysql ? tx.connection : tx).query(sql, done)),
     async prepare(text) {
-      if (!isMysql) return () => tx.query({ name: fresh(), text })
+      if (!isMysql) return () => tx.query({ name: uniqueName(), text })
       const statement = await tx.prepare(text)
       return () => statement.execute([])
     },
@@ -62,7 +62,7 @@ const inOrder = (tx: Forms, [first, ...rest]: readonly string[]): unknown =>
   first && andThen(tx.send(first), () => inOrder(tx, rest))
 
 function fail(): never {
-  throw FAILURE
+  throw BRANCH_FAILURE
 }
 
 /** `first` and `second` insert a row each. Settles as the caller sees it. */
@@ -77,7 +77,7 @@ const after =
       if (end === 'rollback') fail()
     }
     const outcome = await run((tx) => andThen(build(tx, sql), keep)).catch((error: unknown) => error)
-    expect.soft(outcome).toBe(end === 'rollback' ? FAILURE : undefined)
+    expect.soft(outcome).toBe(end === 'rollback' ? BRANCH_FAILURE : undefined)
     return late?.()
   }
 
@@ -86,7 +86,7 @@ const between =
   (run, first, second) =>
     run((tx) => inOrder(tx, [first, ...statements, second]))
 
-const SCENARIOS: Record<Column, Scenario> = {
+const SCENARIOS: Record<CallbackScenario, Scenario> = {
   'a statement after the rollback': after('rollback', (tx, sql) => () => tx.send(sql)),
   'a statement after the commit': after('commit', (tx, sql) => () => tx.send(sql)),
   'a late statement with a callback': after('rollback', (tx, sql) => () => tx.withCallback?.(sql)),
@@ -102,16 +102,18 @@ const SCENARIOS: Record<Column, Scenario> = {
 }
 
 /** Adds a test for each cell of the row `name`. `borrow` runs its argument as that row's callback. */
-export function callbackCases(
+export function defineCallbackTests(
   name: string,
   borrow: (work: (tx: unknown) => unknown) => unknown,
   has: (id: string) => Promise<boolean>,
 ): void {
-  for (const [column, cell] of Object.entries(CALLBACK_CELLS[name] ?? {})) {
+  for (const [column, cell] of Object.entries(CALLBACK_OUTCOMES[name] ?? {})) {
     it(`${name}, ${column}: ${cell}`, async () => {
-      const [first, second, warn] = [fresh(), fresh(), spyOnWarnings()]
+      const [first, second, warn] = [uniqueName(), uniqueName(), spyOnWarnings()]
       const run = async (work: (tx: Forms) => unknown) => borrow((tx) => work(formsOf(tx)))
-      const [{ status }] = await Promise.allSettled([SCENARIOS[column as Column](run, insert(first), insert(second))])
+      const [{ status }] = await Promise.allSettled([
+        SCENARIOS[column as CallbackScenario](run, insertNoteSql(first), insertNoteSql(second)),
+      ])
       const stored = Number(await has(first)) + Number(await has(second))
       const warns = warn.mock.calls.some(([, { code }]) => code === 'HOLDFAST_UNGUARDED_TRANSACTION')
       expect(`${status === 'rejected' ? 'rejects' : 'resolves'}, stores ${stored}${warns ? ', warns' : ''}`).toBe(cell)

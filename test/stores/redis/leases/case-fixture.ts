@@ -51,25 +51,25 @@ export interface KeyState {
 }
 
 /** Makes clients of one library. */
-export interface Maker {
+export interface LockLibrary {
   readonly name: string
   /**
    * How long a case waits for what must happen long before a ttl expires. It never happens with the naive client, so a
    * short wait is enough there.
    */
-  readonly soonMs: number
+  readonly waitLimitMs: number
   /** The key in Redis. */
-  keyOf(key: string): string
-  client(address: Address): Promise<CaseClient>
-  clusterClient(cluster: RedisCluster): Promise<CaseClient>
+  redisKey(key: string): string
+  connect(address: Address): Promise<CaseClient>
+  connectCluster(cluster: RedisCluster): Promise<CaseClient>
   inspect(address: Address, key: string): Promise<KeyState>
 }
 
 export interface ServerCase {
   readonly title: string
   /** Matches the error with which the naive client fails. */
-  readonly naive: RegExp
-  run(stage: Stage): Promise<void>
+  readonly naiveError: RegExp
+  run(stage: CaseFixture): Promise<void>
 }
 
 /** A case that needs a Cluster. */
@@ -80,18 +80,18 @@ export interface ClusterCase extends Omit<ServerCase, 'run'> {
 export type Outcome<T> = { readonly value: T; readonly error?: undefined } | { readonly error: Error }
 
 /** The server of a case, and its clients and proxies. */
-export class Stage {
+export class CaseFixture {
   readonly server: RedisServer
-  readonly #maker: Maker
+  readonly #maker: LockLibrary
   readonly #closing: { close(): unknown }[] = []
 
-  private constructor(server: RedisServer, maker: Maker) {
+  private constructor(server: RedisServer, maker: LockLibrary) {
     this.server = server
     this.#maker = maker
   }
 
-  static async play({ run }: ServerCase, maker: Maker): Promise<void> {
-    const stage = new Stage(await RedisServer.start(), maker)
+  static async runCase({ run }: ServerCase, maker: LockLibrary): Promise<void> {
+    const stage = new CaseFixture(await RedisServer.start(), maker)
     try {
       await run(stage)
     } finally {
@@ -101,13 +101,13 @@ export class Stage {
   }
 
   /** A client, by default with a direct connection to the server. */
-  async client(address: Partial<Address> = {}): Promise<CaseClient> {
-    const client = await this.#maker.client({ port: this.server.port, ...address })
+  async connect(address: Partial<Address> = {}): Promise<CaseClient> {
+    const client = await this.#maker.connect({ port: this.server.port, ...address })
     this.#closing.push(client)
     return client
   }
 
-  async proxy(): Promise<TcpProxy> {
+  async startProxy(): Promise<TcpProxy> {
     const proxy = await tcpProxy({ port: this.server.port })
     this.#closing.push(proxy)
     return proxy
@@ -117,12 +117,12 @@ export class Stage {
     return this.#maker.inspect({ port: this.server.port }, key)
   }
 
-  get soonMs(): number {
-    return this.#maker.soonMs
+  get waitLimitMs(): number {
+    return this.#maker.waitLimitMs
   }
 
   /** Waits until the server shows that the key has been renewed. `why`: the error when it does not. */
-  async renewal(key: string, why: string): Promise<void> {
+  async waitForRenewal(key: string, why: string): Promise<void> {
     let beforeMs = Number.POSITIVE_INFINITY
     const isRenewed = async () => {
       const { remainingMs } = await this.inspect(key)
@@ -130,16 +130,16 @@ export class Stage {
       beforeMs = remainingMs
       return hasRisen
     }
-    await comes(why, isRenewed, this.soonMs)
+    await expectEventually(why, isRenewed, this.waitLimitMs)
   }
 
-  keyOf(key: string): string {
-    return this.#maker.keyOf(key)
+  redisKey(key: string): string {
+    return this.#maker.redisKey(key)
   }
 }
 
 /** Holdfast with one of the Redis clients. */
-export function holdfast(kind: ClientKind): Maker {
+export function createHoldfastLibrary(kind: ClientKind): LockLibrary {
   const make = (client: RedisClient, close: () => unknown, callTimeoutMs?: number): CaseClient => {
     const leases = createLeases({
       store: redisStore(client),
@@ -158,14 +158,14 @@ export function holdfast(kind: ClientKind): Maker {
   }
   return {
     name: `Holdfast, ${kind.name}`,
-    soonMs: PATIENT_MS,
-    keyOf: (key) => `holdfast:${key}`,
-    async client({ port, listenPort, callTimeoutMs }) {
+    waitLimitMs: PATIENT_MS,
+    redisKey: (key) => `holdfast:${key}`,
+    async connect({ port, listenPort, callTimeoutMs }) {
       const { client, close } = await kind.standalone(port)
-      if (listenPort !== undefined) kind.listenThrough(client, listenPort)
+      if (listenPort !== undefined) kind.routeWakeUpsThrough(client, listenPort)
       return make(client, close, callTimeoutMs)
     },
-    async clusterClient(cluster) {
+    async connectCluster(cluster) {
       const { client, close } = await kind.cluster(cluster)
       return make(client, close)
     },
@@ -183,12 +183,12 @@ export function fail(why: string): never {
   throw new Error(why)
 }
 
-export function check(condition: unknown, why: string): asserts condition {
+export function expectThat(condition: unknown, why: string): asserts condition {
   if (!condition) fail(why)
 }
 
 /** The outcome of a promise that must settle within `withinMs`. */
-export async function outcome<T>(
+export async function settleWithin<T>(
   promise: PromiseLike<T>,
   withinMs = PATIENT_MS,
   late = `no answer within ${withinMs} ms`,
@@ -201,7 +201,7 @@ export async function outcome<T>(
 }
 
 /** Waits until a condition holds. `why`: the error when it does not. */
-export async function comes(
+export async function expectEventually(
   why: string,
   condition: () => Promise<boolean> | boolean,
   withinMs = PATIENT_MS,

@@ -20,7 +20,7 @@ const ownUrls: Plugin = {
 }
 
 /** Returns the path of one JavaScript file with the program and its relative imports. */
-export async function bundled(program: URL): Promise<string> {
+export async function bundleProgram(program: URL): Promise<string> {
   const source = fileURLToPath(program)
   const { outputFiles } = await build({
     entryPoints: [source],

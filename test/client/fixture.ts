@@ -6,7 +6,7 @@ import { createLeases, type Lease, type LeaseEvent, type LeaseStore } from '../.
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { type FaultyStore, faultyStore, seededRandom, VirtualClock } from '../../src/testing/index.js'
 
-export interface World {
+export interface ClientFixture {
   readonly clock: VirtualClock
   /** The store without the network, for inspecting and changing it directly. */
   readonly memory: LeaseStore
@@ -17,21 +17,25 @@ export interface World {
   /** Resolves after `ms` of virtual time. */
   sleep(ms: number): Promise<void>
   readonly events: LeaseEvent[]
-  eventsOf<Type extends LeaseEvent['type']>(type: Type): Extract<LeaseEvent, { type: Type }>[]
+  eventsOfType<Type extends LeaseEvent['type']>(type: Type): Extract<LeaseEvent, { type: Type }>[]
   /** The name of the key's holder according to the store, or undefined if the key is free. */
-  holder(key: string): Promise<string | undefined>
+  readHolder(key: string): Promise<string | undefined>
 }
 
-export interface WorldOptions {
+export interface ClientFixtureOptions {
   /** Whether the store can order its waiters. Default true. */
   fair?: boolean
   /** Whether the store supports local handovers. Default false. */
   localHandover?: boolean
   /** Whether the network drops a call at its timeout. Default true; false lets answers arrive late. */
-  givesUp?: boolean
+  enforcesTimeouts?: boolean
 }
 
-export function setUp({ fair = true, localHandover = false, givesUp = true }: WorldOptions = {}): World {
+export function createClientFixture({
+  fair = true,
+  localHandover = false,
+  enforcesTimeouts: givesUp = true,
+}: ClientFixtureOptions = {}): ClientFixture {
   const clock = new VirtualClock()
   const memory = memoryStore({ clock, localHandover })
   const behind: LeaseStore = { ...memory, capabilities: { ...memory.capabilities, fair } }
@@ -57,9 +61,9 @@ export function setUp({ fair = true, localHandover = false, givesUp = true }: Wo
         ...options,
       })
     },
-    eventsOf: <Type extends LeaseEvent['type']>(type: Type) =>
+    eventsOfType: <Type extends LeaseEvent['type']>(type: Type) =>
       events.filter((event): event is Extract<LeaseEvent, { type: Type }> => event.type === type),
-    holder: async (key) => {
+    readHolder: async (key) => {
       const record = await memory.inspect(key)
       return record?.state === 'held' ? record.holder : undefined
     },
@@ -77,14 +81,14 @@ export function withoutTimeouts(store: LeaseStore): LeaseStore {
   }
 }
 
-export interface Tracked<T> {
-  readonly is: () => 'waiting' | 'resolved' | 'rejected'
+export interface TrackedPromise<T> {
+  readonly state: () => 'waiting' | 'resolved' | 'rejected'
   readonly value: () => T
   readonly error: () => unknown
 }
 
 /** Exposes the state of a promise, for checking it while the test advances the clock. */
-export function track<T>(promise: Promise<T>): Tracked<T> {
+export function track<T>(promise: Promise<T>): TrackedPromise<T> {
   let state: 'waiting' | 'resolved' | 'rejected' = 'waiting'
   let value: T | undefined
   let error: unknown
@@ -99,7 +103,7 @@ export function track<T>(promise: Promise<T>): Tracked<T> {
     },
   )
   return {
-    is: () => state,
+    state: () => state,
     value: () => {
       if (state !== 'resolved') throw new Error(`the promise is ${state}, not resolved: ${String(error)}`)
       return value as T
@@ -112,7 +116,11 @@ export function track<T>(promise: Promise<T>): Tracked<T> {
 }
 
 /** A promise, and the ways to settle it. */
-export function gate<T = void>(): { promise: Promise<T>; open: (value: T) => void; fail: (error: unknown) => void } {
+export function createGate<T = void>(): {
+  promise: Promise<T>
+  open: (value: T) => void
+  fail: (error: unknown) => void
+} {
   let open: (value: T) => void = () => {}
   let fail: (error: unknown) => void = () => {}
   const promise = new Promise<T>((resolve, reject) => {

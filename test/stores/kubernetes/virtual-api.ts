@@ -7,19 +7,19 @@ import { LeaseObjects } from '../../../src/testing/lease-objects.js'
 export const ROUND_TRIP_MS = 5
 
 /** What is answered with this status: all, or one verb. */
-export interface Refuse {
+export interface ForcedError {
   code?: number | undefined
   verb?: 'get' | 'create' | 'update'
 }
 
-export function virtualApi() {
+export function createVirtualApi() {
   const clock = new VirtualClock()
   const objects = new LeaseObjects(() => clock.wallMs())
-  const refuse: Refuse = {}
+  const refuse: ForcedError = {}
   const requests: string[] = []
   /** How late a successful answer arrives. */
   const delay = { afterMs: 0 }
-  const later = async <T>(verb: NonNullable<Refuse['verb']>, answer: () => T): Promise<T> => {
+  const later = async <T>(verb: NonNullable<ForcedError['verb']>, answer: () => T): Promise<T> => {
     requests.push(verb)
     await new Promise<void>((resolve) => clock.setTimer(ROUND_TRIP_MS, resolve))
     if (refuse.code !== undefined && (refuse.verb ?? verb) === verb)
@@ -38,7 +38,7 @@ export function virtualApi() {
 }
 
 /** The clock of a machine whose time of day is wrong. `aheadMs` may change at any time. */
-export function skewed(clock: Clock, skew: { aheadMs: number }): Clock {
+export function createSkewedClock(clock: Clock, skew: { aheadMs: number }): Clock {
   return {
     monoMs: () => clock.monoMs(),
     wallMs: () => clock.wallMs() + skew.aheadMs,

@@ -4,11 +4,11 @@ import { afterAll, beforeAll, onTestFinished } from 'vitest'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
-import { pgPool } from '../../stores/postgres/clients.js'
-import { LONG_MS, openCache } from '../helpers.js'
+import { createPgPool } from '../../stores/postgres/clients.js'
+import { LONG_TIMEOUT_MS, openCache } from '../helpers.js'
 
 /** No entry expires during a test, so only an invalidation can make a new value visible. */
-export const LASTING = { ttlMs: () => 3_600_000, loadTimeoutMs: LONG_MS }
+export const NO_EXPIRY = { ttlMs: () => 3_600_000, loadTimeoutMs: LONG_TIMEOUT_MS }
 
 export function useServers() {
   let postgres: PostgresServer
@@ -25,7 +25,7 @@ export function useServers() {
     const name = `test${++count}`
     await postgres.sql(`create database ${name}`)
     const url = postgres.url.replace(/postgres$/, name)
-    const pool = pgPool(url)
+    const pool = createPgPool(url)
     const client = new Redis(redis.port, '127.0.0.1').on('error', () => {})
     onTestFinished(async () => {
       client.disconnect()
@@ -42,7 +42,7 @@ export function useServers() {
       client,
       prefix: name,
       programArguments: [redis.port, url, name],
-      newCache: () => openCache({ store: redisCacheStore(client, { prefix: name }) }),
+      openCache: () => openCache({ store: redisCacheStore(client, { prefix: name }) }),
       load: async (id: number | string): Promise<number | undefined> =>
         (await pool.query('select n from items where id = $1', [id])).rows[0]?.n,
       count: async (from: string): Promise<number> =>
@@ -51,4 +51,4 @@ export function useServers() {
   }
 }
 
-export type World = Awaited<ReturnType<ReturnType<typeof useServers>>>
+export type CacheFixture = Awaited<ReturnType<ReturnType<typeof useServers>>>

@@ -11,12 +11,12 @@ import {
   scheduleEach,
 } from '../../../../src/index.js'
 import { type Node, untilAborted } from '../../cluster.js'
-import { MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../../health/world.js'
+import { MINUTE, msSinceMidnight, ObservedCluster, SECOND, sleepOn } from '../../health/observed-cluster.js'
 
-export const AT_10 = '10 * * * *'
+export const HOURLY_AT_10 = '10 * * * *'
 const ROUTINE = ['acquired', 'waiting', 'renewed', 'released']
 
-export interface Started {
+export interface RecordedRun {
   readonly id: EntryId
   /** The scheduled time, in minutes after midnight. */
   readonly minute: number
@@ -24,36 +24,36 @@ export interface Started {
   end?: 'finished' | 'aborted' | 'failed'
 }
 
-export class Tenants extends ObservedCluster {
+export class TenantCluster extends ObservedCluster {
   rows: ScheduleEntry[] = []
   list: () => unknown = () => this.rows
   runMs = SECOND
-  fails: (run: EntryRun) => boolean = () => false
-  readonly runs: Started[] = []
+  shouldFail: (run: EntryRun) => boolean = () => false
+  readonly runs: RecordedRun[] = []
   /** The events that have a warning. */
-  readonly troubles: LeaseEvent[] = []
-  mostAtOnce = 0
+  readonly warningEvents: LeaseEvent[] = []
+  peakConcurrency = 0
 
-  worker(options: Partial<ScheduleEachOptions> = {}, client: Partial<ClientOptions> = {}): Node & ScheduleSet {
-    const onEvent = (event: LeaseEvent) => void (ROUTINE.includes(event.type) || this.troubles.push(event))
+  startWorker(options: Partial<ScheduleEachOptions> = {}, client: Partial<ClientOptions> = {}): Node & ScheduleSet {
+    const onEvent = (event: LeaseEvent) => void (ROUTINE.includes(event.type) || this.warningEvents.push(event))
     const node = this.start({ onEvent, ...client })
     const list = () => this.list() as ScheduleEntry[]
     const set = scheduleEach(node.leases, 'sync', { list, ...options }, async (run) => {
-      const started: Started = {
+      const started: RecordedRun = {
         id: run.id,
-        minute: Math.floor(sinceMidnight(run.scheduledFor) / MINUTE),
+        minute: Math.floor(msSinceMidnight(run.scheduledFor) / MINUTE),
         holder: node.name,
       }
       this.runs.push(started)
-      this.mostAtOnce = Math.max(this.mostAtOnce, this.working.length)
-      await Promise.race([pause(node, this.runMs), untilAborted(run)])
-      started.end = run.signal.aborted ? 'aborted' : this.fails(run) ? 'failed' : 'finished'
+      this.peakConcurrency = Math.max(this.peakConcurrency, this.activeRuns.length)
+      await Promise.race([sleepOn(node, this.runMs), untilAborted(run)])
+      started.end = run.signal.aborted ? 'aborted' : this.shouldFail(run) ? 'failed' : 'finished'
       if (started.end === 'failed') throw new Error('broken')
     })
     return Object.assign(set, node)
   }
 
-  get working(): Started[] {
+  get activeRuns(): RecordedRun[] {
     return this.runs.filter(({ end }) => end === undefined)
   }
 
@@ -63,23 +63,23 @@ export class Tenants extends ObservedCluster {
 
   crash(node: Node): void {
     node.process.crash()
-    for (const run of this.working) if (run.holder === node.name) run.end = 'aborted'
+    for (const run of this.activeRuns) if (run.holder === node.name) run.end = 'aborted'
   }
 
-  add(cron: string, ...ids: EntryId[]): void {
-    this.remove(...ids)
+  upsertEntries(cron: string, ...ids: EntryId[]): void {
+    this.removeEntries(...ids)
     this.rows = [...this.rows, ...ids.map((id) => ({ id, cron }))]
   }
 
-  remove(...ids: EntryId[]): void {
+  removeEntries(...ids: EntryId[]): void {
     this.rows = this.rows.filter(({ id }) => !ids.includes(id))
   }
 
-  minutesOf(id: EntryId): number[] {
+  scheduledMinutes(id: EntryId): number[] {
     return this.runs.filter((run) => run.id === id).map(({ minute }) => minute)
   }
 
-  async details(id: EntryId) {
-    return (await this.finish(this.operator.inspect(`sync:${id}`))).scheduleDetails
+  async readScheduleDetails(id: EntryId) {
+    return (await this.advanceUntilSettled(this.operator.inspect(`sync:${id}`))).scheduleDetails
   }
 }

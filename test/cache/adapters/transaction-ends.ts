@@ -2,7 +2,7 @@
 import type { AmbientTransactions } from '../../../src/cache/index.js'
 
 /** `ends` gets the first `isCommitted` of each transaction, once its invalidations have been sent. */
-export function recordingEnds(adapter: AmbientTransactions): {
+export function recordTransactionEnds(adapter: AmbientTransactions): {
   ambientTransactions: AmbientTransactions
   ends: boolean[]
 } {

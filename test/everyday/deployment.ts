@@ -3,10 +3,10 @@
 import { readdirSync } from 'node:fs'
 import pg from 'pg'
 import { describe, expect, it } from 'vitest'
-import type { Address } from '../servers/address.js'
+import type { ServerProxy } from '../servers/address.js'
 import { waitUntil } from '../servers/waiting.js'
-import { type EventName, type Feature, type Line, now, type Scene, type StoreKind } from './feature.js'
-import { Process, type Settings, WITHIN_MS } from './process.js'
+import { type EventName, type Feature, type LogLine, nowMs, type Scenario, type StoreKind } from './feature.js'
+import { AppProcess, type ProcessSettings, WAIT_TIMEOUT_MS } from './process.js'
 import { type Server, type Servers, startServers } from './servers.js'
 
 /** The TTL in events that wait for leases to expire, and in which a lost lease is an expected warning. */
@@ -54,9 +54,9 @@ const IOREDIS_RECONNECTS = /^\S+ MaxListenersExceededWarning: .* close listeners
 const NO_REPEAT_MS = 50_000
 
 /** Three members of MongoDB on one machine are slow. With this ttl, calls have their default timeout. */
-export const ON_REPLICA_SET = { ttlMs: 16_000 }
+export const REPLICA_SET_SETTINGS = { ttlMs: 16_000 }
 
-const DEFAULTS: Omit<Settings, 'ttlMs'> = {
+const DEFAULTS: Omit<ProcessSettings, 'ttlMs'> = {
   tenant: 'shop',
   release: 1,
   hangs: false,
@@ -74,7 +74,12 @@ const FEATURES: [string, Feature][] = await Promise.all(
 )
 
 /** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
-export function everyday(event: EventName, title: string, stores: StoreKind[], play: (stage: Stage) => Promise<void>) {
+export function defineEventTests(
+  event: EventName,
+  title: string,
+  stores: StoreKind[],
+  play: (stage: Deployment) => Promise<void>,
+) {
   if (stores.length <= 2) {
     declare(event, title, stores, play, FEATURES)
     return
@@ -86,20 +91,22 @@ export function everyday(event: EventName, title: string, stores: StoreKind[], p
   }
 }
 
-/** Like `everyday`, for a scene that concerns only the named feature. */
-export function everydayOf(feature: string, ...args: Parameters<typeof everyday>): void {
+/** Like `defineEventTests`, for a scene that concerns only the named feature. */
+export function defineFeatureEventTests(feature: string, ...args: Parameters<typeof defineEventTests>): void {
   const features = FEATURES.filter(([name]) => name === feature)
   if (features.length > 0) declare(...args, features)
 }
 
-function declare(...[event, title, stores, play, features]: [...Parameters<typeof everyday>, typeof FEATURES]): void {
+function declare(
+  ...[event, title, stores, play, features]: [...Parameters<typeof defineEventTests>, typeof FEATURES]
+): void {
   for (const store of stores) {
-    it(`on ${store}, ${title}`, { concurrent: true, timeout: 4 * WITHIN_MS }, async () => {
-      const stage = new Stage({ event, store }, await startServers({ event, store }), features)
+    it(`on ${store}, ${title}`, { concurrent: true, timeout: 4 * WAIT_TIMEOUT_MS }, async () => {
+      const stage = new Deployment({ event, store }, await startServers({ event, store }), features)
       try {
         await stage.prepare()
         await play(stage)
-        await stage.judge()
+        await stage.stopAndVerify()
       } finally {
         await stage.tearDown()
       }
@@ -107,19 +114,19 @@ function declare(...[event, title, stores, play, features]: [...Parameters<typeo
   }
 }
 
-export class Stage {
-  readonly scene: Scene
+export class Deployment {
+  readonly scenario: Scenario
   readonly servers: Servers
   /** The processes that were started, also those that have ended. */
-  readonly processes: Process[] = []
+  readonly processes: AppProcess[] = []
   /** A pool on the application's database. */
   pool: pg.Pool
   readonly #features: [string, Feature][]
   readonly #toStop: Server[]
   readonly #unsafe: { from: number; to: number }[] = []
 
-  constructor(scene: Scene, servers: Servers, features = FEATURES) {
-    this.scene = scene
+  constructor(scene: Scenario, servers: Servers, features = FEATURES) {
+    this.scenario = scene
     this.servers = servers
     this.pool = poolOn(servers.postgres.url)
     this.#features = features.filter(([, feature]) => feature.runsIn?.(scene) ?? true)
@@ -132,15 +139,15 @@ export class Stage {
     return this.servers.members[0] as Server
   }
 
-  get address(): Address {
-    return this.servers.address as Address
+  get address(): ServerProxy {
+    return this.servers.address as ServerProxy
   }
 
   get ttlMs(): number {
-    return LONGER_TTLS_MS[this.scene.event] ?? SHORT_TTL_MS
+    return LONGER_TTLS_MS[this.scenario.event] ?? SHORT_TTL_MS
   }
 
-  get lines(): Line[] {
+  get lines(): LogLine[] {
     return this.processes.flatMap(({ lines }) => lines)
   }
 
@@ -152,25 +159,25 @@ export class Stage {
     for (const [, feature] of this.#features) await feature.prepare?.(this.pool)
   }
 
-  async start(settings: Partial<Settings> = {}): Promise<Process> {
+  async start(settings: Partial<ProcessSettings> = {}): Promise<AppProcess> {
     const features = this.#features.map(([name]) => name)
     const name = `process-${this.processes.length + 1}`
     const { ttlMs } = this
-    const process = new Process({ ...DEFAULTS, ttlMs, ...settings, name, features, store: this.scene.store })
+    const process = new AppProcess({ ...DEFAULTS, ttlMs, ...settings, name, features, store: this.scenario.store })
     this.processes.push(process)
     await process.start(this.servers)
     return process
   }
 
   /** Starts two processes, and waits until they work. */
-  async startTwo(settings: Partial<Settings> = {}): Promise<[Process, Process]> {
+  async startTwo(settings: Partial<ProcessSettings> = {}): Promise<[AppProcess, AppProcess]> {
     const both = await Promise.all([this.start(settings), this.start(settings)])
-    await this.goesOn(settings.tenant)
+    await this.expectProgress(settings.tenant)
     return both
   }
 
   /** Takes over a server that the test has started. With `url`, it is the application's database from then on. */
-  async adopt(server: Server, url?: string): Promise<void> {
+  async adoptServer(server: Server, url?: string): Promise<void> {
     this.#toStop.push(server)
     if (url === undefined) return
     await this.pool.end()
@@ -178,12 +185,12 @@ export class Stage {
   }
 
   /** Runs a step in which the store loses data or has two primaries. The docs promise less for that time and one ttl. */
-  async whileUnsafe(step: () => Promise<unknown>): Promise<void> {
-    const window = { from: now(), to: Number.POSITIVE_INFINITY }
+  async runUnsafeStep(step: () => Promise<unknown>): Promise<void> {
+    const window = { from: nowMs(), to: Number.POSITIVE_INFINITY }
     this.#unsafe.push(window)
     await step()
-    window.to = now() + this.ttlMs
-    await this.goesOn(undefined, window.to)
+    window.to = nowMs() + this.ttlMs
+    await this.expectProgress(undefined, window.to)
   }
 
   /** The jobs that have done no work since `since`. */
@@ -196,46 +203,50 @@ export class Stage {
   }
 
   /** Waits until every job of every feature has done work after `since`. */
-  goesOn(tenant?: string, since = now()): Promise<void> {
+  expectProgress(tenant?: string, since = nowMs()): Promise<void> {
     return this.#until('jobs that do not go on', () => this.idleJobs(since, tenant))
   }
 
   /** Waits until this process has done any work after `since`. Some jobs run in one process only. */
-  worksIn(process: Process, since = now()): Promise<void> {
+  expectProgressIn(process: AppProcess, since = nowMs()): Promise<void> {
     const works = () => process.lines.some(({ type, at }) => type === 'done' && at > since)
     return this.#until('processes that do no work', () => (works() ? [] : [process.settings.name]))
   }
 
   /** Waits for work of all jobs, and of each of these processes, after a TTL. Until then, holders need no server. */
-  async goesOnInAll(processes: readonly [Process, ...Process[]]): Promise<void> {
-    const since = now() + processes[0].settings.ttlMs
-    await Promise.all([this.goesOn(undefined, since), ...processes.map((process) => this.worksIn(process, since))])
+  async expectProgressInAll(processes: readonly [AppProcess, ...AppProcess[]]): Promise<void> {
+    const since = nowMs() + processes[0].settings.ttlMs
+    await Promise.all([
+      this.expectProgress(undefined, since),
+      ...processes.map((process) => this.expectProgressIn(process, since)),
+    ])
   }
 
   /** Waits until the warnings that the features require in this scene have been printed. */
-  saysSo(): Promise<void> {
-    const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scene).must ?? [])
+  expectRequiredWarnings(): Promise<void> {
+    const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scenario).must ?? [])
     const isPrinted = (code: string) => this.processes.some(({ stderr }) => stderr.includes(`[${code}]`))
     return this.#until('warnings that are not printed', () => required.filter((code) => !isPrinted(code)))
   }
 
-  async judge(): Promise<void> {
-    const running = this.processes.filter(({ hasEnded }) => !hasEnded)
+  async stopAndVerify(): Promise<void> {
+    const running = this.processes.filter(({ hasExited: hasEnded }) => !hasEnded)
     const tenants = new Set(this.processes.map(({ settings }) => settings.tenant))
-    if (running.length > 0) await Promise.all([...tenants].map((tenant) => this.goesOn(tenant)))
-    await this.saysSo()
+    if (running.length > 0) await Promise.all([...tenants].map((tenant) => this.expectProgress(tenant)))
+    await this.expectRequiredWarnings()
     await Promise.all(running.map((process) => process.stop()))
     const storeWasUnsafeBetween = (start: number, end: number) =>
       this.#unsafe.some(({ from, to }) => end >= from && start <= to)
     const storeWasUnsafe = (at: number) => storeWasUnsafeBetween(at, at)
     const { pool, hasStalled } = this
     const killed = this.processes.filter(({ wasKilled }) => wasKilled).map(({ settings }) => settings.name)
-    if (hasStalled) console.log(`${this.scene.event} on ${this.scene.store}: a stall excuses warnings about delays`)
+    if (hasStalled)
+      console.log(`${this.scenario.event} on ${this.scenario.store}: a stall excuses warnings about delays`)
     for (const [name, feature] of this.#features) {
       for (const tenant of tenants) {
         const lines = this.lines.filter((line) => line.feature === name && line.tenant === tenant)
-        await feature.assertSafe({
-          ...this.scene,
+        await feature.expectSafe({
+          ...this.scenario,
           lines,
           tenant,
           pool,
@@ -256,11 +267,11 @@ export class Stage {
   }
 
   /** A process prints only warnings that a feature expects, and repeats none within a minute, except after a recovery. */
-  #assertQuiet({ stderr, headings }: Process): void {
-    const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scene)).flat())
+  #assertQuiet({ stderr, warningHeadings: headings }: AppProcess): void {
+    const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scenario)).flat())
     if (this.hasStalled) expected.push(...ABOUT_DELAYS)
     expected.push(RECOVERED) // It only follows another warning, which has to be expected.
-    const isNoise = (text: string) => this.scene.event === 'failover-at-one-address' && IOREDIS_RECONNECTS.test(text)
+    const isNoise = (text: string) => this.scenario.event === 'failover-at-one-address' && IOREDIS_RECONNECTS.test(text)
     const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '' && !isNoise(text))
     const isExpected = (text: string) =>
       expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? '') || (this.hasStalled && TASK_TIMED_OUT.test(text))
@@ -277,7 +288,7 @@ export class Stage {
   }
 
   async #until(what: string, missing: () => string[]): Promise<void> {
-    await waitUntil(what, () => missing().length === 0, WITHIN_MS).catch(() => {
+    await waitUntil(what, () => missing().length === 0, WAIT_TIMEOUT_MS).catch(() => {
       const failures = this.lines.filter(({ type }) => type === 'failed').slice(-5)
       const output = [...this.processes.map(({ stderr }) => stderr), ...failures.map((line) => JSON.stringify(line))]
       throw new Error(`${what}: ${missing().join(', ')}\n${output.join('\n')}`)

@@ -2,7 +2,7 @@
 import { vi } from 'vitest'
 import type { ChangeSourceBackend, RowChange } from '../../../src/cache/follow/types.js'
 
-export function sourceOf(changes: RowChange[]) {
+export function createChangeSource(changes: RowChange[]) {
   const read = vi.fn(async (at: string) => ({ changes: changes.slice(+at), position: `${changes.length}`, ageMs: 0 }))
   const maintain = vi.fn(async () => {})
   const inspect = vi.fn(async () => ({ structure: '', partitions: '', isBlind: false }))

@@ -11,16 +11,16 @@ import type {
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { type QuorumStoreOptions, quorumStore } from '../../../src/stores/quorum/index.js'
 import { type FaultyStore, faultyStore, seededRandom, VirtualClock } from '../../../src/testing/index.js'
-import { withoutTimeouts } from '../../client/world.js'
+import { withoutTimeouts } from '../../client/fixture.js'
 
 /** How a quorum is made out of its nodes: the real one, or a naive one that must fail. */
-export type MakeQuorum = (stores: readonly LeaseStore[], options: QuorumStoreOptions) => LeaseStore
+export type QuorumFactory = (stores: readonly LeaseStore[], options: QuorumStoreOptions) => LeaseStore
 
 export const TTL_MS = 10_000
 export const NODE_TIMEOUT_MS = 100
 
 /** A server that can lose its data. */
-export class Server {
+export class VirtualServer {
   readonly id: string
   readonly #clock: VirtualClock
   #inner: LeaseStore
@@ -76,12 +76,12 @@ export interface ClientOptions extends QuorumStoreOptions {
 }
 
 /** One process: a connection to each server, each with faults of its own, and the quorum over them. */
-export class Client {
+export class VirtualClient {
   readonly connections: readonly FaultyStore[]
   readonly store: LeaseStore
   readonly #clock: VirtualClock
 
-  constructor(servers: readonly Server[], clock: VirtualClock, make: MakeQuorum, given: ClientOptions) {
+  constructor(servers: readonly VirtualServer[], clock: VirtualClock, make: QuorumFactory, given: ClientOptions) {
     const { answersLate = false, ...options } = given
     this.#clock = clock
     this.connections = servers.map((server) => faultyStore(server.connect(), { clock }))
@@ -93,7 +93,7 @@ export class Client {
     })
   }
 
-  request(claim: string, over: Partial<AcquireRequest> = {}): AcquireRequest {
+  makeAcquireRequest(claim: string, over: Partial<AcquireRequest> = {}): AcquireRequest {
     return { key: 'k', claim, holder: `holder of ${claim}`, ttlMs: TTL_MS, ...over }
   }
 
@@ -110,16 +110,16 @@ export class Client {
     over: Partial<AcquireRequest> = {},
     call?: CallOptions,
   ): Promise<Granted | Refused | Error> {
-    return (await this.advanceUntilSettled(this.store.acquire(this.request(claim, over), call))).answer
+    return (await this.advanceUntilSettled(this.store.acquire(this.makeAcquireRequest(claim, over), call))).answer
   }
 
-  async granted(claim: string, over: Partial<AcquireRequest> = {}): Promise<Granted> {
+  async acquireOrThrow(claim: string, over: Partial<AcquireRequest> = {}): Promise<Granted> {
     const answer = await this.acquire(claim, over)
-    if (answer instanceof Error || answer.is !== 'granted') throw new Error(`not granted: ${show(answer)}`)
+    if (answer instanceof Error || answer.is !== 'granted') throw new Error(`not granted: ${formatAnswer(answer)}`)
     return answer
   }
 
-  async renewed(claim: string): Promise<string> {
+  async renew(claim: string): Promise<string> {
     const { answer } = await this.advanceUntilSettled(this.store.renew([{ key: 'k', claim, ttlMs: TTL_MS }]))
     if (answer instanceof Error) throw answer
     const outcome = answer[0]
@@ -138,23 +138,27 @@ export class Client {
     for (const index of indexes) this.connections[index]?.hang()
   }
 
-  heal(...indexes: number[]): void {
+  healConnections(...indexes: number[]): void {
     for (const index of indexes) this.connections[index]?.heal()
   }
 }
 
-export const show = (value: unknown) =>
+export const formatAnswer = (value: unknown) =>
   value instanceof Error ? `${value.name}: ${value.message}` : JSON.stringify(value)
 
 /** Servers and clients that share one clock. */
-export function createVirtualQuorum(nodes: number, make: MakeQuorum = quorumStore, options: QuorumStoreOptions = {}) {
+export function createVirtualQuorum(
+  nodes: number,
+  make: QuorumFactory = quorumStore,
+  options: QuorumStoreOptions = {},
+) {
   const clock = new VirtualClock()
-  const servers = Array.from({ length: nodes }, (_, i) => new Server(`server ${i}`, clock))
+  const servers = Array.from({ length: nodes }, (_, i) => new VirtualServer(`server ${i}`, clock))
   let clients = 0
   const client = (over: ClientOptions & { indexes?: readonly number[] } = {}) => {
     const { indexes = servers.map((_, i) => i), ...given } = over
     const reached = indexes.flatMap((index) => servers[index] ?? [])
-    return new Client(reached, clock, make, { random: seededRandom(++clients), ...options, ...given })
+    return new VirtualClient(reached, clock, make, { random: seededRandom(++clients), ...options, ...given })
   }
   const holders = async () => Promise.all(servers.map((server) => server.holder()))
   /** Which claims a majority of the servers keeps. */
@@ -167,7 +171,7 @@ export function createVirtualQuorum(nodes: number, make: MakeQuorum = quorumStor
 }
 
 /** The token that a server knows. */
-export async function tokenAt(server: Server | undefined): Promise<number | undefined> {
+export async function readToken(server: VirtualServer | undefined): Promise<number | undefined> {
   return (await server?.inspect())?.token
 }
 

@@ -6,7 +6,7 @@ import { onTestFinished } from 'vitest'
 /** Each response ends with ReadyForQuery: a Z, its length in four bytes, and the transaction's status. */
 const AFTER_RESPONSE = /(?<=Z\0\0\0.[ITE])/
 
-export async function distantPostgres(port: number) {
+export async function startPacedProxy(port: number) {
   let duringLogin: (() => Promise<void>) | undefined
   const server = createServer({ noDelay: true }, (client) => {
     const postgres = connect({ port, host: '127.0.0.1', noDelay: true }).on('error', () => {})

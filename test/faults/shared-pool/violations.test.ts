@@ -1,6 +1,6 @@
 // The judge of the shared pools finds each kind of violation.
 import { expect, it } from 'vitest'
-import { judge, NO_VIOLATIONS, takenOver, type Violations, type Write } from './judge.js'
+import { findTakenOverTransactions, findViolations, NO_VIOLATIONS, type Violations, type Write } from './violations.js'
 
 const call = (token: number, parts = [1, 2, 3], more: Partial<Write> = {}): Write[] =>
   parts.map((part) => ({ resource: 1, token, part, ...more }))
@@ -18,10 +18,10 @@ it.each<[string, Write[][], Partial<Violations>]>([
   ['finds a resolved call without rows', [call(1)], { lost: [2] }],
   ['finds the rows of a function that threw', [call(2), call(3)], { storedAfterThrow: [3] }],
 ])('the judge of stored rows %s', (_, calls, violations) => {
-  expect(judge(calls.flat(), { resolved: [2], thrown: [3] })).toEqual({ ...NO_VIOLATIONS, ...violations })
+  expect(findViolations(calls.flat(), { resolved: [2], thrown: [3] })).toEqual({ ...NO_VIOLATIONS, ...violations })
 })
 
 it('the judge finds an ordinary transaction that a holder has committed after it lost its connection', () => {
   const writes = [1, 2].flatMap((n) => [...call(-n, [1], { xid: `${n}` }), ...call(n, [1, 2, 3], { xid: `${n}` })])
-  expect(takenOver(writes, [2])).toEqual([-2])
+  expect(findTakenOverTransactions(writes, [2])).toEqual([-2])
 })

@@ -4,7 +4,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { createLeases, StaleTokenError } from '../../../../src/index.js'
 import type { OrmObject } from '../../../../src/stores/shared/sql/orms.js'
 import { ORMS_FOLDER } from './opened-orm.js'
-import { reasonOf, type Subject } from './orm-cases.js'
+import { expectRejection, type OrmSubject } from './orm-cases.js'
 
 interface Advised {
   readonly orm: OrmObject
@@ -18,21 +18,27 @@ interface Sequelize {
   close(): Promise<void>
 }
 
-export type Advice = Record<'postgres' | 'mysql', Record<string, (url: string) => Advised | Promise<Advised>>> & {
+export type AdvisedSetups = Record<
+  'postgres' | 'mysql',
+  Record<string, (url: string) => Advised | Promise<Advised>>
+> & {
   sequelize(url: string, options: object): Sequelize
 }
 
 const FILE = new URL('advice.ts', ORMS_FOLDER)
-const load = async (): Promise<Advice> => (await import(FILE.href)).advice
+const load = async (): Promise<AdvisedSetups> => (await import(FILE.href)).advice
 
-export function adviceCases(engine: 'postgres' | 'mysql', subject: Pick<Subject, 'place' | 'store' | 'fence'>): void {
+export function defineAdviceTests(
+  engine: 'postgres' | 'mysql',
+  subject: Pick<OrmSubject, 'ormOptions' | 'createStore' | 'createFence'>,
+): void {
   it('each line that is advised for making a store takes a lock', async () => {
     for (const [name, open] of Object.entries((await load())[engine])) {
-      const { orm, store, close } = await open(subject.place().url)
+      const { orm, store, close } = await open(subject.ormOptions().url)
       onTestFinished(() => store.close().then(async () => void (await close())))
       await using leases = createLeases({ store: store as never })
       expect(await leases.hold(`advice for ${name}`, () => 'held'), name).toBe('held')
-      const { message } = await reasonOf(() => subject.store(orm as never))
+      const { message } = await expectRejection(() => subject.createStore(orm as never))
       const [, lines = ''] = /: pass (.*?)( of '|; got )/.exec(message) ?? []
       expect(lines, message).not.toBe('')
       for (const line of lines.split(', or ')) expect(readFileSync(FILE, 'utf8')).toContain(line)
@@ -44,9 +50,9 @@ export function adviceCases(engine: 'postgres' | 'mysql', subject: Pick<Subject,
     { query: { plain: true } },
     ...(engine === 'postgres' ? [{ dialectOptions: { prependSearchPath: true } }] : []),
   ])('the fence works with the Sequelize settings %j', async (settings) => {
-    const sequelize = (await load()).sequelize(subject.place().url, settings)
+    const sequelize = (await load()).sequelize(subject.ormOptions().url, settings)
     onTestFinished(() => sequelize.close())
-    const fence = subject.fence('fence_settings')
+    const fence = subject.createFence('fence_settings')
     await fence.install(sequelize)
     const key = JSON.stringify(settings)
     const admit = (token: number) =>

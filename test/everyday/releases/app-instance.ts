@@ -9,8 +9,8 @@ import type { Records } from '../../../src/idempotency/index.js'
 import type { Grant } from '../../../src/index.js'
 import { ROOT } from '../../runner/projects.js'
 import type { StoreKind } from '../feature.js'
-import { type Servers, urlOf } from '../servers.js'
-import { OPENERS } from './builds.js'
+import { type Servers, serverUrl } from '../servers.js'
+import { STORE_MODULE_PATH } from './builds.js'
 
 type Api = typeof import('../../../src/index.js') &
   typeof import('../../../src/cache/index.js') &
@@ -24,29 +24,32 @@ type Api = typeof import('../../../src/index.js') &
   typeof import('../../../src/stores/sqlite/index.js')
 const ENTRIES = ['', '/cache', '/http', '/idempotency', '/etcd', '/mongodb', '/mysql', '/postgres', '/redis', '/sqlite']
 
-export type Kind = StoreKind | 'sqlite'
-export type Side = Awaited<ReturnType<typeof open>>
+export type StoreName = StoreKind | 'sqlite'
+export type AppInstance = Awaited<ReturnType<typeof openInstance>>
 
 /** Writes through a fence. In a database server, the transaction stays open while `work` runs. */
 type Fenced = (grant: Grant, work?: () => unknown) => Promise<unknown>
 
 /** `root` is the folder of the build, and `folder` has the files of SQLite. */
-export async function open(root: string, holder: string, kind: Kind, servers: Servers, folder: string) {
+export async function openInstance(root: string, holder: string, kind: StoreName, servers: Servers, folder: string) {
   const require = createRequire(join(root, 'package.json'))
   const api: Api = Object.assign({}, ...ENTRIES.map((entry) => require(`holdfast${entry}`)))
   const pool = new pg.Pool({ connectionString: servers.postgres.url }).on('error', () => {})
-  const redis = new Redis(urlOf('redis', servers.redis.port))
+  const redis = new Redis(serverUrl('redis', servers.redis.port))
   const db = new DatabaseSync(join(folder, 'shop.db'))
   const file = { path: join(folder, 'leases.db'), Database: DatabaseSync }
-  const storeUrls = kind === 'sqlite' ? [] : servers.members.map(({ port }) => urlOf(kind, port))
+  const storeUrls = kind === 'sqlite' ? [] : servers.members.map(({ port }) => serverUrl(kind, port))
   const { store, mysql, mongodb, end } =
     kind === 'sqlite'
       ? { store: api.sqliteStore(file) }
-      : await require(`./${OPENERS}`).openStore({ store: kind, storeUrls, mount: servers.members[0]?.mount }, redis)
+      : await require(`./${STORE_MODULE_PATH}`).openStore(
+          { store: kind, storeUrls, mount: servers.members[0]?.mount },
+          redis,
+        )
   const leases = api.createLeases({ store, holder, ttlMs: 120_000, callTimeoutMs: 30_000, onEvent() {} })
   const cache = api.createCache({ store: api.redisCacheStore(redis), storeTimeoutMs: 30_000, onEvent() {} })
 
-  const recordsOn: Partial<Record<Kind, () => Records>> = {
+  const recordsOn: Partial<Record<StoreName, () => Records>> = {
     postgres: () => api.postgresRecords(pool),
     redis: () => api.redisRecords(redis),
     mysql: () => api.mysqlRecords(mysql),
@@ -57,7 +60,7 @@ export async function open(root: string, holder: string, kind: Kind, servers: Se
 
   const fenceEvents: FenceEvent[] = []
   const reporting = { onEvent: (event: FenceEvent) => void fenceEvents.push(event) }
-  const fencedOn: Partial<Record<Kind, Fenced>> = {
+  const fencedOn: Partial<Record<StoreName, Fenced>> = {
     postgres: (grant, work) => api.postgresFence(reporting).transaction(pool, grant, () => work?.()),
     mysql: (grant, work) => api.mysqlFence(reporting).transaction(mysql, grant, () => work?.()),
     mongodb: (grant, work) => api.mongodbFence(mongodb, reporting).transaction(grant, () => work?.()),

@@ -31,7 +31,7 @@ export interface Violations {
 export const NO_VIOLATIONS: Violations = { late: [], torn: [], lost: [], storedAfterThrow: [] }
 
 /** `writes` are in the order of their inserts. */
-export function judge(writes: readonly Write[], { resolved, thrown }: Outcomes): Violations {
+export function findViolations(writes: readonly Write[], { resolved, thrown }: Outcomes): Violations {
   const stored = groupBy(writes, ({ token }) => token)
   return {
     late: lateTokens(writes.filter(({ token }) => token > 0)),
@@ -45,7 +45,7 @@ export function judge(writes: readonly Write[], { resolved, thrown }: Outcomes):
  * Finds the ordinary transactions that were committed by a holder after that holder had lost its own connection.
  * Unlike other tears, postgres.js 3 cannot cause this by itself, because the holder writes only after Holdfast's check.
  */
-export function takenOver(writes: readonly Write[], disconnected: readonly number[]): number[] {
+export function findTakenOverTransactions(writes: readonly Write[], disconnected: readonly number[]): number[] {
   const xids = new Set(writes.filter(({ token }) => disconnected.includes(token)).map(({ xid }) => xid))
   return [...new Set(writes.filter(({ token, xid }) => token < 0 && xids.has(xid)).map(({ token }) => token))]
 }

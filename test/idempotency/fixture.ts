@@ -57,7 +57,11 @@ export function createOnceFixture(): OnceFixture {
 }
 
 /** How a promise ended, looked at without waiting for it. */
-export function watched<T>(promise: Promise<T>): { state: 'pending' | 'done' | 'failed'; value?: T; error?: unknown } {
+export function trackPromise<T>(promise: Promise<T>): {
+  state: 'pending' | 'done' | 'failed'
+  value?: T
+  error?: unknown
+} {
   const seen: { state: 'pending' | 'done' | 'failed'; value?: T; error?: unknown } = { state: 'pending' }
   promise.then(
     (value) => Object.assign(seen, { state: 'done', value }),
@@ -67,7 +71,7 @@ export function watched<T>(promise: Promise<T>): { state: 'pending' | 'done' | '
 }
 
 /** Work that the test ends. */
-export function held<T>(): {
+export function createPendingWork<T>(): {
   work: (run: RunInfo) => Promise<T>
   end: (value: T) => void
   fail: (error: unknown) => void

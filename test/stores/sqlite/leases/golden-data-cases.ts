@@ -5,7 +5,7 @@ import { systemClock } from '../../../../src/core/clock.js'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteRecords, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
-import { type Case, grantOf, request } from '../harness.js'
+import { makeAcquireRequest, makeGrant, type SqliteCase } from '../harness.js'
 
 const sample = (name: string) => readFileSync(new URL(`../golden/stored-${name}.sql`, import.meta.url), 'utf8')
 
@@ -14,10 +14,10 @@ const clock = { ...systemClock, wallMs: () => 1_797_618_910_000 }
 const TOKEN = 1_797_618_907_519_000
 const recordKey = (name: string) => `tenant%3A7:POST /payments:${name}`
 
-export const storedCases: readonly Case[] = [
+export const goldenDataCases: readonly SqliteCase[] = [
   {
     name: 'the leases of the first release are read without changing the file, and can be continued',
-    async run({ open, raw }) {
+    async run({ createStore: open, connect: raw }) {
       const db = raw()
       db.exec(sample('leases'))
       const version = () => (db.prepare('PRAGMA data_version').get() as { data_version: number }).data_version
@@ -38,13 +38,13 @@ export const storedCases: readonly Case[] = [
       assert.equal(version(), before)
 
       const acquire = async (key: string, claim: string, limit = 1) => {
-        const answer = await store.acquire(request(key, claim, { limit }))
+        const answer = await store.acquire(makeAcquireRequest(key, claim, { limit }))
         return answer.is === 'held' ? answer.because : answer.is
       }
       assert.equal(await acquire('free/withdrawn', 'claim-late'), 'ended')
       assert.equal(await acquire('held/second', 'claim-before'), 'ended')
       assert.equal(await acquire('held/plain', 'new', 5), 'held')
-      assert.deepEqual(await store.release(grantOf('held/waited-for', 'claim-first')), { is: 'released' })
+      assert.deepEqual(await store.release(makeGrant('held/waited-for', 'claim-first')), { is: 'released' })
       assert.equal(await acquire('held/waited-for', 'new', 5), 'reserved')
       assert.equal(await acquire('held/waited-for', 'claim-next'), 'granted')
       for (const claim of ['a', 'b']) assert.equal(await acquire('free/released', claim, 2), 'granted')
@@ -52,7 +52,7 @@ export const storedCases: readonly Case[] = [
   },
   {
     name: 'the idempotency records of the first release keep their results',
-    async run({ raw, path, Database }) {
+    async run({ connect: raw, path, Database }) {
       raw().exec(sample('leases'))
       const records = sqliteRecords({ path, Database, clock })
       const fingerprint = 'h1-8acdd26289c32962c68b43f739ea168f75aeaba190f056b07515c82ccb3628ce'
@@ -74,14 +74,14 @@ export const storedCases: readonly Case[] = [
   },
   {
     name: 'the fence and the record that the first release wrote into an application database still apply',
-    run({ raw }) {
+    run({ connect: raw }) {
       const db = raw()
       db.exec(sample('application'))
       const fence = sqliteFence()
       for (const token of [TOKEN - 1, TOKEN])
-        assert.throws(() => fence.transaction(db, grantOf('held/plain', 'other', token)), StaleTokenError)
+        assert.throws(() => fence.transaction(db, makeGrant('held/plain', 'other', token)), StaleTokenError)
       const options = { key: recordKey('in a transaction'), fingerprint: 'f' }
-      const result = fence.transaction(db, grantOf('held/plain', 'claim-plain', TOKEN), () =>
+      const result = fence.transaction(db, makeGrant('held/plain', 'claim-plain', TOKEN), () =>
         onceInTransaction(db, sqliteTransactionRecords({ clock }), options, () => ({ saved: 0 })),
       )
       assert.deepEqual(result, { saved: 5 })

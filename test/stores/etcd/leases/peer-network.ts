@@ -43,7 +43,7 @@ export class PeerNetwork {
     return accepting.network
   }
 
-  knows(ids: readonly string[]): void {
+  setMemberIds(ids: readonly string[]): void {
     this.#ids = ids
   }
 

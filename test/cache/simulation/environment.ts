@@ -8,10 +8,10 @@ import { seededRandom } from '../../../src/testing/random.js'
 import type { Library } from './library.js'
 
 /** Some races need an otherwise healthy system, because any other fault would drop the old value too. */
-export type Focus = 'lost invalidations' | 'lost messages' | 'late epochs' | 'restart' | 'failover'
+export type FaultFocus = 'lost invalidations' | 'lost messages' | 'late epochs' | 'restart' | 'failover'
 
-export class World {
-  readonly focus: Focus | undefined
+export class Environment {
+  readonly focus: FaultFocus | undefined
   readonly clock = new VirtualClock()
   readonly random: Random
   /** These differ from run to run, because each race needs its own timing. */
@@ -20,7 +20,7 @@ export class World {
   readonly pauseAfterCall: number
   readonly #slowPackets: number
 
-  constructor(seed: number, focus?: Focus) {
+  constructor(seed: number, focus?: FaultFocus) {
     this.focus = focus
     this.random = seededRandom(seed)
     this.#networkMs = this.pick([5, 40, 150])
@@ -43,12 +43,12 @@ export class World {
   }
 
   /** A duration that is mostly short, and sometimes near the maximum. */
-  upTo(maxMs: number): number {
+  randomMs(maxMs: number): number {
     return Math.ceil(maxMs * this.random.unit() ** 3)
   }
 
   latencyMs(): number {
-    return this.chance(this.#slowPackets) ? 450 - this.upTo(400) : this.upTo(this.#networkMs)
+    return this.chance(this.#slowPackets) ? 450 - this.randomMs(400) : this.randomMs(this.#networkMs)
   }
 
   wait(ms: number): Promise<void> {
@@ -65,7 +65,7 @@ export interface FaultyStore extends CacheBackend {
   restartFrom(snapshot: FaultyStore): void
 }
 
-export function faultyStore({ MemoryCacheStore, MemoryBudget }: Library, world: World): FaultyStore {
+export function createFaultyStore({ MemoryCacheStore, MemoryBudget }: Library, world: Environment): FaultyStore {
   const newCounter = () => Math.floor(world.random.unit() * 2 ** 32) * 10_000
   let histories = 0
   class Store extends MemoryCacheStore {
@@ -119,20 +119,20 @@ function copyInto<Value>(target: Map<string, Value>, source: ReadonlyMap<string,
 }
 
 /** The clock and the connection of one process. While it is paused, its timers and replies wait. */
-export class Process implements Clock {
+export class SimulatedProcess implements Clock {
   pausedUntilMs = 0
   disconnectedUntilMs = 0
   hasCrashed = false
   /** The new primary, once this process has moved there. */
-  movedTo: CacheBackend | undefined
-  readonly #world: World
+  newPrimary: CacheBackend | undefined
+  readonly #world: Environment
   /** The clocks of different machines have nothing in common. */
   readonly #offsetMs: number
   readonly #callLoss: number
 
-  constructor(world: World) {
+  constructor(world: Environment) {
     this.#world = world
-    this.#offsetMs = world.upTo(1_000_000)
+    this.#offsetMs = world.randomMs(1_000_000)
     this.#callLoss = world.focus ? 0 : world.pick([0, 0, 0, 0, 0.4])
   }
 
@@ -166,7 +166,7 @@ export class Process implements Clock {
       store.subscribe((...message) => {
         if (!world.chance(world.messageLoss)) this.setTimer(world.latencyMs(), () => listener(...message))
       })
-    const breaks = () => store.link.breaks + (this.movedTo === undefined ? 0 : 1)
+    const breaks = () => store.link.breaks + (this.newPrimary === undefined ? 0 : 1)
     const link: ClientConnectionState = {
       error: undefined,
       get breaks() {
@@ -181,7 +181,7 @@ export class Process implements Clock {
         if (member === 'link') return link
         if (member === 'subscribe') return subscribe
         return (...args: unknown[]) => {
-          const server = this.movedTo ?? store
+          const server = this.newPrimary ?? store
           if (member === 'status' && world.focus === 'late epochs' && world.chance(0.1)) {
             this.pausedUntilMs = world.nowMs + 1_500
           }
@@ -195,7 +195,7 @@ export class Process implements Clock {
 
   async #call(operation: () => Promise<unknown>): Promise<unknown> {
     const world = this.#world
-    if (world.chance(world.pauseAfterCall)) this.pausedUntilMs = world.nowMs + 2_500 - world.upTo(2_000)
+    if (world.chance(world.pauseAfterCall)) this.pausedUntilMs = world.nowMs + 2_500 - world.randomMs(2_000)
     await world.wait(world.latencyMs())
     const isBroken = world.nowMs < this.disconnectedUntilMs || world.chance(this.#callLoss)
     const answer = isBroken && world.chance(0.8) ? undefined : await operation()

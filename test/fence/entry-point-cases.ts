@@ -23,30 +23,30 @@ export interface Client {
 }
 
 export interface Engine {
-  fence(options: { concurrent?: boolean; onEvent(event: FenceEvent): void }): Fence
+  createFence(options: { concurrent?: boolean; onEvent(event: FenceEvent): void }): Fence
   install(fence: Fence): Promise<void>
   /** Runs a statement in a transaction of any client, and returns its first cell as text. */
-  ask(tx: never, sql: string): Promise<string | undefined>
+  queryValue(tx: never, sql: string): Promise<string | undefined>
   /** A query for the server's id of the connection. */
-  readonly connectionId: string
+  readonly connectionIdSql: string
   /** Closes a connection, and waits until it is gone. */
-  kill(connection: number): Promise<unknown>
+  killConnection(connection: number): Promise<unknown>
   /** Whether `notes` has this row, as another connection sees it. */
-  has(id: string): Promise<boolean>
+  hasNote(id: string): Promise<boolean>
   /** Opens the plain driver, as the usual user or as one that may use only the tables. */
   driver(options?: { readonly user?: 'first' | 'second'; readonly max?: number }): Client
   /** The check of Holdfast 0.3.0. */
-  admitAsBefore(tx: never, grant: Grant): Promise<unknown>
+  legacyAdmit(tx: never, grant: Grant): Promise<unknown>
   /** Statements that limit the transaction's lock waits to 3 s, each with the message of its error. */
-  readonly limits: readonly (readonly [sql: string, message: RegExp])[]
+  readonly lockTimeoutStatements: readonly (readonly [sql: string, message: RegExp])[]
   /** A query for the limit of lock waits. */
-  readonly limit: string
+  readonly lockTimeoutSql: string
   /** Set if a check that begins during the holder's first commit can lock exclusively. Awaits so many lock waits. */
-  untilWaiting?(count: number): Promise<unknown>
+  waitForLockWaits?(count: number): Promise<unknown>
   /** Whether `admit` outside a transaction may raise the token before it rejects. */
-  readonly raisesOutside?: boolean
+  readonly raisesTokenOutsideTransaction?: boolean
   /** Set if only the server ends a frozen `fence.transaction`. Returns a statement that shortens its idle limit. */
-  serverIdleLimit?(ms: number): string
+  idleLimitSql?(ms: number): string
 }
 
 /** As big as the tokens of real stores. The next token differs in several digits. */
@@ -70,7 +70,7 @@ function scene(engine: Engine, client: Client, { concurrent = false, idleMs = un
   const key = `entrance ${++names} '?$1 "ü\\`
   const events: FenceEvent[] = []
   const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: idleMs }
-  const fence = engine.fence(options)
+  const fence = engine.createFence(options)
   const grant = (n: number): Grant => ({ key, token: TOKEN + n, claim: `claim ${n}`, holder: 'a test' })
   const row = (
     (id) => (name: string) =>
@@ -80,14 +80,14 @@ function scene(engine: Engine, client: Client, { concurrent = false, idleMs = un
     through.pool === undefined
       ? through.transaction((tx, write) => fence.admit(tx, grant(n)).then(() => work(tx, write)))
       : fence.transaction(through.pool as never, grant(n), (tx) =>
-          work(tx, (id) => engine.ask(tx, `insert into notes (id) values ('${id}')`)),
+          work(tx, (id) => engine.queryValue(tx, `insert into notes (id) values ('${id}')`)),
         )
   /** Opens a transaction that stays idle until `resume`, and then writes the row `late`. */
   async function stall(open: (work: Work) => Promise<unknown>, lastStatement?: string) {
     const [inside, resumed, tried] = [signal<number>(), signal(), signal()]
     const outcome = open(async (tx, write) => {
-      const id = Number(await engine.ask(tx, engine.connectionId))
-      if (lastStatement !== undefined) await engine.ask(tx, lastStatement)
+      const id = Number(await engine.queryValue(tx, engine.connectionIdSql))
+      if (lastStatement !== undefined) await engine.queryValue(tx, lastStatement)
       inside.send(id)
       await resumed
       await (async () => write(row('late')))().finally(tried.send)
@@ -99,7 +99,7 @@ function scene(engine: Engine, client: Client, { concurrent = false, idleMs = un
       async resume() {
         resumed.send()
         const [{ status }] = await Promise.allSettled([outcome, tried])
-        return `${status}, ${(await engine.has(row('late'))) ? 'written' : 'not written'}`
+        return `${status}, ${(await engine.hasNote(row('late'))) ? 'written' : 'not written'}`
       },
     }
   }
@@ -121,7 +121,7 @@ function scene(engine: Engine, client: Client, { concurrent = false, idleMs = un
 }
 
 /** Returns a function that closes the clients. */
-export function entranceCases(
+export function defineEntryPointTests(
   engine: Engine,
   entrances: Record<string, () => Client | Promise<Client>>,
 ): () => unknown {
@@ -132,7 +132,7 @@ export function entranceCases(
   const slow: [title: string, run: () => Promise<unknown>][] = []
 
   beforeAll(async () => {
-    await engine.install(engine.fence({ onEvent() {} }))
+    await engine.install(engine.createFence({ onEvent() {} }))
     for (const [name, open] of Object.entries(entrances)) clients.set(name, await open())
     opened.push(...clients.values())
   })
@@ -144,7 +144,7 @@ export function entranceCases(
     it(`${name}: a late write does not land after the old holder's connection was closed`, async () => {
       const { fenced, stall, row } = scene(engine, client(), { concurrent: true })
       const old = await stall((work) => fenced(1, work))
-      await engine.kill(old.connection)
+      await engine.killConnection(old.connection)
       // The pool replaces the closed connection.
       await Promise.all(Array.from({ length: 12 }, (_, i) => fenced(2, async (_tx, write) => write(row(`${i}`)))))
       expect(await old.resume()).toBe('rejected, not written')
@@ -158,7 +158,7 @@ export function entranceCases(
       // The first to get in raises the token and commits. The other three then meet.
       const meet = async () => {
         if (++open === 4) all.send()
-        await (open > 1 ? all : isAdmit && engine.untilWaiting?.(3))
+        await (open > 1 ? all : isAdmit && engine.waitForLockWaits?.(3))
       }
       await Promise.all([1, 2, 3, 4].map(() => fenced(1, meet)))
       await fenced(1, () => fenced(1))
@@ -168,13 +168,13 @@ export function entranceCases(
       `${name}: a frozen holder is ended after the idle limit, and its late write does not land`,
       async () => {
         const { fenced, stall, row, events } = scene(engine, client(), { idleMs: IDLE_MS })
-        const byServer = isAdmit ? undefined : engine.serverIdleLimit?.(IDLE_MS)
+        const byServer = isAdmit ? undefined : engine.idleLimitSql?.(IDLE_MS)
         const sinceMs = performance.now()
         const old = await stall((work) => fenced(1, work), byServer)
         await fenced(2, async (_tx, write) => write(row('next')))
         expect(performance.now() - sinceMs).toBeGreaterThanOrEqual(IDLE_MS)
         expect(await old.resume()).toBe('rejected, not written')
-        expect(await engine.has(row('next'))).toBe(true)
+        expect(await engine.hasNote(row('next'))).toBe(true)
         const ended = expect.objectContaining({ type: 'transaction-ended', connection: old.connection })
         if (byServer === undefined) expect(events).toContainEqual(ended)
       },
@@ -208,7 +208,7 @@ export function entranceCases(
       const error = await fence.admit({ query } as never, grant(n)).catch((reason: unknown) => reason)
       expect(error).toBeInstanceOf(InvalidArgumentError)
       expect((error as Error).message).toContain('pass a tx of the unwrapped client')
-      if (!engine.raisesOutside) await fenced(2)
+      if (!engine.raisesTokenOutsideTransaction) await fenced(2)
     }
   })
 
@@ -250,7 +250,7 @@ export function entranceCases(
         const elsewhere = scene(engine, reused)
         const unrelated = await elsewhere.stall((work) => elsewhere.fenced(0, work))
         const old = await stall((work) =>
-          client.transaction((tx, write) => engine.admitAsBefore(tx, grant(1)).then(() => work(tx, write))),
+          client.transaction((tx, write) => engine.legacyAdmit(tx, grant(1)).then(() => work(tx, write))),
         )
         const next = fenced(2)
         expect(await reported('other-transaction', OVERDUE_MS, old.connection)).toMatchObject({
@@ -260,7 +260,7 @@ export function entranceCases(
         for (let i = 0; i < 5; i++) await scene(engine, client).fenced(1)
         expect([await old.resume(), await unrelated.resume()]).toEqual(['fulfilled, written', 'fulfilled, written'])
         await next
-        await expect(client.transaction((tx) => engine.admitAsBefore(tx, grant(1)))).rejects.toThrow(StaleTokenError)
+        await expect(client.transaction((tx) => engine.legacyAdmit(tx, grant(1)))).rejects.toThrow(StaleTokenError)
         expect(events.filter(({ type }) => type === 'transaction-ended')).toEqual([])
       },
     ],
@@ -303,10 +303,10 @@ export function entranceCases(
         await fenced(1)
         const sentMs = [performance.now()]
         const working = fenced(1, async (tx, write) => {
-          next = fenced(2, (later) => engine.ask(later, `select id from notes where id = '${row('last')}'`))
+          next = fenced(2, (later) => engine.queryValue(later, `select id from notes where id = '${row('last')}'`))
           const isOverdue = async () => {
             sentMs.push(performance.now())
-            await engine.ask(tx, 'select 1')
+            await engine.queryValue(tx, 'select 1')
             return events.some((event) => 'blockedMs' in event && event.blockedMs >= OVERDUE_MS)
           }
           await waitUntil('a long wait', isOverdue, SLOW_MS)
@@ -360,7 +360,7 @@ export function entranceCases(
         for (const error of await Promise.all(streams)) expect(error).toBeInstanceOf(StaleTokenError)
       },
     ],
-    ...engine.limits.map(([sql, message]): (typeof slow)[number] => [
+    ...engine.lockTimeoutStatements.map(([sql, message]): (typeof slow)[number] => [
       `after "${sql}", the wait fails as without Holdfast, and a caller that retries ends a frozen holder`,
       async () => {
         const client = driver()
@@ -368,10 +368,12 @@ export function entranceCases(
         const old = await stall((work) => fenced(1, work))
         const attempt = ({ fence }: { fence: Fence }) =>
           client.transaction(async (tx) => {
-            await engine.ask(tx, sql)
-            const before = await engine.ask(tx, engine.limit)
+            await engine.queryValue(tx, sql)
+            const before = await engine.queryValue(tx, engine.lockTimeoutSql)
             await fence.admit(tx, grant(2))
-            return before === (await engine.ask(tx, engine.limit)) ? 'admitted' : 'the limit has changed'
+            return before === (await engine.queryValue(tx, engine.lockTimeoutSql))
+              ? 'admitted'
+              : 'the limit has changed'
           })
         await expect(attempt(scene(engine, client, { idleMs: SLOW_MS }))).rejects.toThrow(message)
         const retrying = scene(engine, client, { idleMs: IDLE_MS })

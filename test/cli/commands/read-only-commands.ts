@@ -4,7 +4,7 @@ import { type Workspace, waitUntil } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 /** Runs all commands that read on an empty store and on one with a lease. `contents`: everything in the store. */
-export async function readAll(at: Workspace, contents: () => Promise<unknown>): Promise<void> {
+export async function expectReadsChangeNothing(at: Workspace, contents: () => Promise<unknown>): Promise<void> {
   const before = await contents()
   expect(await runCliInProcess(at, 'ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
   expect(JSON.parse((await runCliInProcess(at, 'ls', '--all', '--json')).stdout)).toEqual([])
@@ -18,7 +18,7 @@ export async function readAll(at: Workspace, contents: () => Promise<unknown>): 
   expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
   await waitUntil('the lease is seen', () => watch.stdout().split('\n').length > 2)
   watch.kill('SIGINT')
-  expect((await watch.ended).code).toBe(0)
+  expect((await watch.exited).code).toBe(0)
   const used = await contents()
   expect(used).not.toEqual(before)
   for (const command of [['ls', '--all'], ['show', 'k'], ['doctor']]) {
