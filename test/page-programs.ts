@@ -7,7 +7,9 @@ import { onTestFailed, onTestFinished } from 'vitest'
 import { root } from '../scripts/examples/found.js'
 import { type Database, modulesOf } from '../scripts/examples/set-up.js'
 import { fastStartEnv } from './runner/fast-start.js'
-import { freePort, type PostgresServer, waitUntil } from './servers/postgres.js'
+import { freePort } from './servers/ports.js'
+import type { PostgresServer } from './servers/postgres.js'
+import { waitUntil } from './servers/waiting.js'
 
 export class PagePrograms {
   readonly #folder: string

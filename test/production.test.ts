@@ -8,7 +8,8 @@ import { createLeases } from '../src/index.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
 import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
 import { startKeepAliveTraffic, waitUntilNotListening } from './servers/keep-alive.js'
-import { PostgresServer, waitUntil } from './servers/postgres.js'
+import { PostgresServer } from './servers/postgres.js'
+import { waitUntil } from './servers/waiting.js'
 
 /** Larger than the buffers of a connection. */
 const REPORT_BYTES = 30_000_000

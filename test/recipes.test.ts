@@ -12,7 +12,8 @@ import { root, sqlOf } from '../scripts/examples/found.js'
 import { createLeases } from '../src/index.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
 import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
-import { PostgresServer, waitUntil } from './servers/postgres.js'
+import { PostgresServer } from './servers/postgres.js'
+import { waitUntil } from './servers/waiting.js'
 
 const PAGE = 'docs/guides/recipes.md'
 

@@ -5,7 +5,8 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import { describe, expect, it } from 'vitest'
 import { importClient } from '../../src/cli/clients.js'
 import { freePort } from '../servers/ports.js'
-import { createWorkspace, preload, type Workspace, waitUntil } from './harness.js'
+import { waitUntil } from '../servers/waiting.js'
+import { createWorkspace, preload, type Workspace } from './harness.js'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 

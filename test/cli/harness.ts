@@ -9,7 +9,7 @@ import { afterEach, type TestContext } from 'vitest'
 import { fastStartEnv } from '../runner/fast-start.js'
 import { programPath } from '../servers/programs.js'
 import { findProcessesWithEnv, type ProcessInfo } from '../servers/ps.js'
-import { pauseAfterPoll } from '../servers/waiting.js'
+import { waitUntil } from '../servers/waiting.js'
 
 export { isProcessAlive } from '../servers/ps.js'
 
@@ -150,24 +150,6 @@ function running(child: ChildProcess): RunningProcess {
     write: (text) => void child.stdin?.write(text),
     endInput: () => void child.stdin?.end(),
     kill: (signal) => void child.kill(signal),
-  }
-}
-
-/** Waits until `condition` returns a value, and returns it. */
-export async function waitUntil<Value>(
-  what: string,
-  condition: () => Value | undefined | false | null | Promise<Value | false>,
-  timeoutMs = 30_000,
-): Promise<Value> {
-  const sinceMs = performance.now()
-  for (;;) {
-    const startMs = performance.now()
-    const pending = condition()
-    const busyMs = performance.now() - startMs
-    const value = await pending
-    if (value !== undefined && value !== false && value !== null) return value
-    if (performance.now() > sinceMs + timeoutMs) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`)
-    await pauseAfterPoll(busyMs, startMs - sinceMs)
   }
 }
 

@@ -4,7 +4,8 @@ import { homedir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { expect, it, vi } from 'vitest'
 import { defaultStorePath, sqliteUrlToPath } from '../../src/cli/stores/sqlite/url.js'
-import { createWorkspace, preload, waitUntil } from './harness.js'
+import { waitUntil } from '../servers/waiting.js'
+import { createWorkspace, preload } from './harness.js'
 
 it.each([
   ['run k -- true', 'running a command needs process groups'],

@@ -1,7 +1,8 @@
 // The write lock of a test's SQLite store.
 import { DatabaseSync } from '@photostructure/sqlite'
 import { readThreadStates } from '../servers/ps.js'
-import { type Workspace, waitUntil } from './harness.js'
+import { waitUntil } from '../servers/waiting.js'
+import type { Workspace } from './harness.js'
 
 /** Blocks all writes to the store, after any write in progress. Returns the function that allows them again. */
 export function lockStore(at: Workspace): () => void {

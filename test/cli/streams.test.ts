@@ -4,6 +4,7 @@ import { closeSync, constants, openSync, readFileSync, readSync, writeFileSync, 
 import { afterAll, beforeAll, describe, it } from 'vitest'
 import { requires } from '../servers/programs.js'
 import { RedisServer } from '../servers/redis.js'
+import { waitUntil } from '../servers/waiting.js'
 import {
   CLI_PATH,
   createWorkspace,
@@ -13,7 +14,6 @@ import {
   SHORT_TTL,
   startHolder,
   type Workspace,
-  waitUntil,
 } from './harness.js'
 import { freezeHolder } from './store-lock.js'
 

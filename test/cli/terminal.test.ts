@@ -1,7 +1,8 @@
 // The report of `doctor` is wrapped to the width of a terminal, and stays on single lines in a pipe.
 import { expect, it } from 'vitest'
 import { wrapParagraph } from '../../src/cli/wrap.js'
-import { CLI_PATH, createWorkspace, startShellOnTerminal, type Workspace, waitUntil } from './harness.js'
+import { waitUntil } from '../servers/waiting.js'
+import { CLI_PATH, createWorkspace, startShellOnTerminal, type Workspace } from './harness.js'
 import { runCliInProcess } from './in-process.js'
 
 const COLUMNS = 70

@@ -2,8 +2,9 @@
 // holder, and leases must still expire. A step forward expires leases early: holders notice, and the fence holds.
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { pollRapidlyUntil } from '../servers/waiting.js'
 import { extractGrants, extractPeriods, findOverlappingHolders, findTokenRegressions } from './checkers.js'
-import { createTempFolder, FakeClock, type Program, startProgram, waitUntil } from './harness.js'
+import { createTempFolder, FakeClock, type Program, startProgram } from './harness.js'
 
 const KEY = 'k'
 const HOUR_S = 3_600
@@ -81,7 +82,7 @@ describe('the clock of the machine', () => {
     const grants = () => extractGrants([...first.output, ...second.output])
     for (let step = 0; step < 4; step++) {
       const before = grants().length
-      await waitUntil('both go on', () => grants().length > before + 6)
+      await pollRapidlyUntil('both go on', () => grants().length > before + 6)
       clock.stepClock(-HOUR_S)
     }
     for (const program of [first, second]) program.send('rest')

@@ -6,7 +6,8 @@ import { join } from 'node:path'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
 import { programPath } from '../servers/programs.js'
-import { addCleanup, createTempFolder, startProgram, waitUntil } from './harness.js'
+import { pollRapidlyUntil } from '../servers/waiting.js'
+import { addCleanup, createTempFolder, startProgram } from './harness.js'
 
 const TTL_MS = 1_500
 
@@ -74,7 +75,7 @@ describe('a full disk', () => {
       )
       expect(refused).toMatchObject({ is: 'failed', code: 'STORE_ERROR' })
       expect(refused.message).toMatch(disk.says)
-      await waitUntil('the lease that cannot be renewed is lost', () =>
+      await pollRapidlyUntil('the lease that cannot be renewed is lost', () =>
         holder.output.some(({ lost, token }) => lost === 'deadline' && token === kept.token),
       )
       expect(await holder.request('check', { key: 'kept' })).toMatchObject({ held: false })

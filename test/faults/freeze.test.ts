@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
 import { SOAK } from '../runner/soak.js'
+import { pollRapidlyUntil } from '../servers/waiting.js'
 import {
   extractGrants,
   extractPeriods,
@@ -13,7 +14,7 @@ import {
   findTokenRegressions,
   type RegisterWrite,
 } from './checkers.js'
-import { createTempFolder, type Program, startProgram, waitUntil } from './harness.js'
+import { createTempFolder, type Program, startProgram } from './harness.js'
 
 const KEY = 'the-one'
 const TTL_MS = 500
@@ -90,7 +91,7 @@ describe('a holder that is frozen', () => {
       for (const name of ['frozen', 'second', 'third', 'fourth']) programs.push(await holder(name))
       const [victim, ...others] = programs as [Program, ...Program[]]
       for (const program of others) await program.request('work', { key: KEY, ttlMs: TTL_MS })
-      await waitUntil('each has had a turn', () => others.every((program) => grants([program]).length > 0))
+      await pollRapidlyUntil('each has had a turn', () => others.every((program) => grants([program]).length > 0))
       await victim.request('work', { key: KEY, ttlMs: TTL_MS, freezeEvery: 3 })
 
       const untilMs = performance.now() + FOR_MS
@@ -100,13 +101,13 @@ describe('a holder that is frozen', () => {
         freezes++
         const [before, sinceMs] = [grants(others).length, performance.now()]
         // A process that is frozen inside a write transaction blocks all others, so this wait needs a time limit.
-        await waitUntil(
+        await pollRapidlyUntil(
           'the others have gone on',
           () => grants(others).length >= before + 10 || performance.now() - sinceMs > 1_500,
         )
         victim.thaw()
         const own = grants([victim]).length
-        await waitUntil('the thawed one has had one to three turns', () => {
+        await pollRapidlyUntil('the thawed one has had one to three turns', () => {
           if (grants([victim]).length > own + (freezes % 3)) return true
           victim.thaw()
           return false
@@ -116,7 +117,7 @@ describe('a holder that is frozen', () => {
       const rested = await Promise.all(
         programs.map(async (program) => {
           program.thaw()
-          return waitUntil('all have stopped', () => {
+          return pollRapidlyUntil('all have stopped', () => {
             program.thaw()
             return program.output.find((line) => line.rested === true)
           })

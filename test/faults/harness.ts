@@ -10,6 +10,7 @@ import { afterEach } from 'vitest'
 import { fastStartEnv } from '../runner/fast-start.js'
 import { programPath } from '../servers/programs.js'
 import { readThreadStates } from '../servers/ps.js'
+import { pollRapidlyUntil } from '../servers/waiting.js'
 
 const cleanups: (() => unknown)[] = []
 
@@ -24,21 +25,6 @@ afterEach(async () => {
   }
   if (errors.length > 0) throw new AggregateError(errors, 'not everything could be stopped')
 })
-
-/** Waits until `condition` returns a value, and returns it. */
-export async function waitUntil<Value>(
-  what: string,
-  condition: () => Value | undefined | false | null,
-  timeoutMs = 30_000,
-): Promise<Value> {
-  const end = performance.now() + timeoutMs
-  for (;;) {
-    const value = condition()
-    if (value !== undefined && value !== false && value !== null) return value
-    if (performance.now() > end) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`)
-    await new Promise((resolve) => setTimeout(resolve, 5))
-  }
-}
 
 /** Creates a folder that is removed after the test. */
 export function createTempFolder(): string {
@@ -117,7 +103,7 @@ export class Program {
 
   /** Waits for a line. */
   waitForLine(what: string, is: (line: OutputLine) => boolean, timeoutMs?: number): Promise<OutputLine> {
-    return waitUntil(
+    return pollRapidlyUntil(
       `${what} (process ${this.pid})`,
       () => {
         const found = this.output.find(is)
@@ -151,7 +137,7 @@ export class Program {
 
   /** Waits until the process has stopped. */
   async waitUntilFrozen(): Promise<void> {
-    await waitUntil(
+    await pollRapidlyUntil(
       `process ${this.pid} is frozen`,
       () => readThreadStates(this.pid)[0] === 'T' || this.exit !== undefined,
     )

@@ -7,7 +7,8 @@ import { describe, expect, it } from 'vitest'
 import { sqliteStore } from '../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { SOAK } from '../runner/soak.js'
-import { createTempFolder, type Program, spawnProgram, startProgram, waitUntil } from './harness.js'
+import { pollRapidlyUntil } from '../servers/waiting.js'
+import { createTempFolder, type Program, spawnProgram, startProgram } from './harness.js'
 
 const KEY = 'k'
 const TTL_MS = 10_000
@@ -94,7 +95,7 @@ describe('SIGKILL', () => {
       for (let round = 0; round < ROUNDS; round++) {
         const dead = await startProgram('killed', [path, 'hammer', '0', 'before', COUNTED])
         const after = 1 + ((round * 7) % 23)
-        await waitUntil(
+        await pollRapidlyUntil(
           'it has been at it for a while',
           () => tokensOf(dead).length >= after || dead.exit !== undefined,
         )

@@ -11,8 +11,6 @@ import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
 import { waitUntil } from './waiting.js'
 
-export { realSleep, waitUntil } from './waiting.js'
-
 const exec = promisify(execFile)
 const HOST = '127.0.0.1'
 

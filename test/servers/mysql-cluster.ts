@@ -1,8 +1,10 @@
 // A cluster with two primaries: Galera on MariaDB, and a multi-primary group on MySQL.
 import { existsSync } from 'node:fs'
 import type { RowDataPacket } from 'mysql2/promise'
-import { freePort, isMysql, MysqlServer, waitUntil } from './mysql.js'
+import { isMysql, MysqlServer } from './mysql.js'
+import { freePort } from './ports.js'
 import { requires } from './programs.js'
+import { waitUntil } from './waiting.js'
 
 const HOST = '127.0.0.1'
 /** Debian's `mariadb-server` depends on the package with this library. */

@@ -1,5 +1,6 @@
 import { expect, it, onTestFinished } from 'vitest'
-import { canStartStandby, PostgresServer, waitUntil } from './postgres.js'
+import { canStartStandby, PostgresServer } from './postgres.js'
+import { waitUntil } from './waiting.js'
 
 it.runIf(canStartStandby)('promotes a standby that has yet to replay the removal of old rows', async () => {
   const primary = await PostgresServer.start()

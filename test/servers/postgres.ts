@@ -9,9 +9,7 @@ import { freePort } from './ports.js'
 import { findProgram, type ProgramName, programPath, programPathForMajor } from './programs.js'
 import { initServerClock, setServerClock } from './server-clock.js'
 import { ServerProcess } from './server-process.js'
-import { realSleep, waitUntil } from './waiting.js'
-
-export { freePort, realSleep, waitUntil }
+import { waitUntil } from './waiting.js'
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'

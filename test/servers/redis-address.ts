@@ -1,6 +1,7 @@
 // A primary and a replica behind one address, as a provider's primary endpoint or HAProxy offers them.
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
-import { hasReplicationInfo, RedisServer, redisCli, waitUntil } from './redis.js'
+import { hasReplicationInfo, RedisServer, redisCli } from './redis.js'
+import { waitUntil } from './waiting.js'
 
 export class RedisPrimaryEndpoint {
   readonly proxy: TcpProxy

@@ -7,7 +7,8 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
-import { RedisServer, redisCli, waitUntil } from './redis.js'
+import { RedisServer, redisCli } from './redis.js'
+import { waitUntil } from './waiting.js'
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'

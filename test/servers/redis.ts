@@ -9,9 +9,7 @@ import { createServerFolder } from './folders.js'
 import { freePort } from './ports.js'
 import { type ProgramName, programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
-import { realSleep, waitUntil } from './waiting.js'
-
-export { realSleep, waitUntil }
+import { waitUntil } from './waiting.js'
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'

@@ -7,28 +7,35 @@ export const realSleep = (ms: number): Promise<void> =>
     systemClock.setTimer(ms, resolve)
   })
 
-/**
- * Pauses longer after a poll that blocked, such as one that ran `ps`, and late in a long wait. Polls would otherwise
- * take the processor from the tests beside them.
- */
-export const pauseAfterPoll = (busyMs: number, waitedMs: number): Promise<void> =>
-  realSleep(Math.min(Math.max(10, 3 * busyMs, waitedMs / 10), 100))
+type Truthy<T> = Exclude<NonNullable<T>, false>
 
-/** Resolves with the first truthy answer. Rejects when it does not come. */
-export async function waitUntil<T>(
+/** Polls `condition`, and resolves with its first truthy result. Rejects after `withinMs`. */
+export function waitUntil<T>(what: string, condition: () => Promise<T> | T, withinMs = 30_000): Promise<Truthy<T>> {
+  // Pauses longer after a poll that blocked, such as one that ran `ps`, and late in a long wait. Polls would otherwise
+  // take the processor from the tests beside them.
+  const pauseMs = (busyMs: number, waitedMs: number) => Math.min(Math.max(10, 3 * busyMs, waitedMs / 10), 100)
+  return poll(what, condition, withinMs, pauseMs)
+}
+
+/** Like `waitUntil`, but polls every 5 ms. It is for a condition that does work, or a fault that must follow at once. */
+export const pollRapidlyUntil: typeof waitUntil = (what, condition, withinMs = 30_000) =>
+  poll(what, condition, withinMs, () => 5)
+
+async function poll<T>(
   what: string,
   condition: () => Promise<T> | T,
-  withinMs = 30_000,
-): Promise<NonNullable<T>> {
+  withinMs: number,
+  pauseMs: (busyMs: number, waitedMs: number) => number,
+): Promise<Truthy<T>> {
   const sinceMs = systemClock.monoMs()
   while (true) {
     const startMs = systemClock.monoMs()
     const pending = condition()
     const busyMs = systemClock.monoMs() - startMs
-    const answer = await pending
-    if (answer) return answer
+    const result = await pending
+    if (result) return result as Truthy<T>
     if (systemClock.monoMs() > sinceMs + withinMs) throw new Error(`not within ${withinMs} ms: ${what}`)
-    await pauseAfterPoll(busyMs, startMs - sinceMs)
+    await realSleep(pauseMs(busyMs, startMs - sinceMs))
   }
 }
 

@@ -8,7 +8,8 @@ import { root } from '../../scripts/examples/found.js'
 import { createDatabase } from '../../scripts/examples/servers.js'
 import { modulesOf } from '../../scripts/examples/set-up.js'
 import { fastStartEnv } from '../runner/fast-start.js'
-import { freePort, PostgresServer } from '../servers/postgres.js'
+import { freePort } from '../servers/ports.js'
+import { PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
 vi.setConfig({ maxConcurrency: 10 })

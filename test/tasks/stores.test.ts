@@ -36,7 +36,7 @@ import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import * as waiting from '../servers/waiting.js'
+import { waitUntil } from '../servers/waiting.js'
 import { createOfficialClient } from '../stores/kubernetes/client-node.js'
 import { createSkewedClock } from '../stores/kubernetes/virtual-api.js'
 import { fetchKeyView, fetchListView } from '../ui/requests.js'
@@ -44,7 +44,7 @@ import { untilAborted } from './cluster.js'
 
 /** Dozens of tests share this process, so each is slow on a busy machine. */
 const WAIT_MS = 120_000
-const waitUntil: typeof waiting.waitUntil = (what, condition) => waiting.waitUntil(what, condition, WAIT_MS)
+const waitPatientlyUntil: typeof waitUntil = (what, condition) => waitUntil(what, condition, WAIT_MS)
 /** The TTL outlasts every wait, so expiry cannot hide a missing release. */
 const TIMES = { ttlMs: 600_000, callTimeoutMs: 30_000 }
 
@@ -155,7 +155,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const tasks = clients.map((leases) => leases.elect('mailer', untilAborted))
     let token = 0
     for (const leases of clients) {
-      const leader = await waitUntil('a leader', () => tasks.find(({ lease }) => lease?.held))
+      const leader = await waitPatientlyUntil('a leader', () => tasks.find(({ lease }) => lease?.held))
       expect(leader.lease?.token).toBeGreaterThan(token)
       token = leader.lease?.token as number
       expect((await leases.inspect('mailer')).holders).toMatchObject([{ token }])
@@ -169,7 +169,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const tasks = clients.map((leases) => leases.schedule('tick', 200, (run) => times.push(run.scheduledFor.getTime())))
     for (const task of tasks) {
       const before = times.length
-      await waitUntil('three more runs', () => times.length >= before + 3)
+      await waitPatientlyUntil('three more runs', () => times.length >= before + 3)
       await task.stop()
     }
     expect(times).toEqual([...new Set(times)].sort())
@@ -185,8 +185,8 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         (run) => times.push(run.scheduledFor) && untilAborted(run),
       ),
     )
-    await (await waitUntil('a run', () => tasks.find(({ lease }) => lease))).stop()
-    await waitUntil('the restart', () => times.length === 2)
+    await (await waitPatientlyUntil('a run', () => tasks.find(({ lease }) => lease))).stop()
+    await waitPatientlyUntil('the restart', () => times.length === 2)
     expect(times[1]).toEqual(times[0])
     await Promise.all(tasks.map(stop))
   })
@@ -209,7 +209,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       })
       if (count === 1) await leases.runNow('retried')
       const isStored = async () => ((await a.inspect('retried')).scheduleDetails?.runs[0]?.attempt ?? 1) >= count
-      await waitUntil(`attempt ${count}`, async () => attempts.length >= count && isStored())
+      await waitPatientlyUntil(`attempt ${count}`, async () => attempts.length >= count && isStored())
     }
     expect(attempts).toEqual([1, 2, 3])
   })
@@ -219,7 +219,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     // The mark is that of an earlier process, so the deletion need not wait.
     const stale = { claim: 'earlier', holder: 'earlier', ttlMs: 10 * 365 * 86_400_000 }
     const plant = async (key: string, meta: Record<string, number>) =>
-      waitUntil(key, async () => (await firstStore.acquire({ ...stale, key, meta })).is === 'granted')
+      waitPatientlyUntil(key, async () => (await firstStore.acquire({ ...stale, key, meta })).is === 'granted')
     await plant('app/set:gone#last', { last: 1 })
     await plant('app/set:gone#ctrl', { control: 1, askedAt: 1 })
     const ids = [1, 2, 3, 4]
@@ -244,7 +244,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         const isFirst = !started.includes(id)
         started.push(id)
         mostAtOnce = Math.max(mostAtOnce, working.add(id).size)
-        await waitUntil('the limit is reached', () => mostAtOnce >= limit)
+        await waitPatientlyUntil('the limit is reached', () => mostAtOnce >= limit)
         await leases.inspect('set:1').finally(() => working.delete(id))
         if (isFirst) throw new Error('broken')
       })
@@ -253,8 +253,8 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     await Promise.all(sets.map(({ set }) => set.refresh()))
     await Promise.all(ids.map((id) => sets[id % 2]?.leases.runNow(`set:${id}`)))
     const detailsOf = async (id: unknown) => (await clients[0]?.inspect(`set:${id}`))?.scheduleDetails
-    for (const id of ids) await waitUntil('a success', async () => (await detailsOf(id))?.lastSuccess)
-    await waitUntil('the deletion', async () => (await detailsOf('gone')) === undefined)
+    for (const id of ids) await waitPatientlyUntil('a success', async () => (await detailsOf(id))?.lastSuccess)
+    await waitPatientlyUntil('the deletion', async () => (await detailsOf('gone')) === undefined)
     await Promise.all(sets.map(({ set }) => set.stop()))
     expect([started.sort(), mostAtOnce]).toEqual([[1, 1, 2, 2, 3, 3, 4, 4], limit])
   })
@@ -269,14 +269,14 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       ttlMs: 60_000,
       meta: { listProblem: 'old' },
     }
-    await waitUntil('the older record', async () => (await firstStore.acquire(older)).is === 'granted')
+    await waitPatientlyUntil('the older record', async () => (await firstStore.acquire(older)).is === 'granted')
     await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, ...TIMES, onEvent() {} })
     const list = () => Array.from({ length: 11 }, (_, id) => ({ id: `${id}${'"€\0\ud800'.repeat(99)}`, cron: '' }))
     for (const set of ['broken', longest]) scheduleEach(leases, set, { list }, () => {})
     for (const set of ['broken', longest]) {
       const stored = async () => JSON.stringify((await firstStore.inspect(`app/${set}#health`))?.meta ?? null)
       // This wait must end before the older record expires.
-      await waiting.waitUntil('the problem', async () => (await stored()).includes('11 entries'), 50_000)
+      await waitUntil('the problem', async () => (await stored()).includes('11 entries'), 50_000)
     }
     const broken = (await findProblems(a)).filter((problem) => problem.name === 'List broken')
     expect(broken.map(({ key }) => key).sort()).toEqual(['broken', longest])
@@ -286,10 +286,10 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   it('inspect and list show the last run of a schedule, and not its register', async () => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
     const task = a.schedule('shown', 200, (run) => run.markDone())
-    await waitUntil('a run', async () => (await b.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
+    await waitPatientlyUntil('a run', async () => (await b.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
     await task.stop()
     // An acquire that was under way at the stop is withdrawn in the background.
-    await waitUntil('a free key', async () => (await b.inspect('shown')).holders.length === 0)
+    await waitPatientlyUntil('a free key', async () => (await b.inspect('shown')).holders.length === 0)
     const listed = []
     for await (const info of b.list({ prefix: 'shown' })) listed.push(info)
     expect(listed).toMatchObject([{ key: 'shown', holders: [], schedule: { lastRun: { holder: 'a' } } }])
@@ -300,13 +300,13 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const shown = async () => (await b.inspect('failing')).scheduleDetails
     await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, ...TIMES, onEvent() {} })
     const failing = leases.schedule('failing', 20, () => Promise.reject(new Error('"€\0\ud800'.repeat(999))))
-    await waitUntil('an error', async () => (await shown())?.runs.some(({ error }) => error?.includes('€')))
+    await waitPatientlyUntil('an error', async () => (await shown())?.runs.some(({ error }) => error?.includes('€')))
     await failing.stop()
     expect([await b.pause('failing'), await b.runNow('failing')]).toEqual([true, true])
     const times: Date[] = []
     const { requestedAt } = (await shown()) ?? {}
     const task = a.schedule('failing', 20, (run) => times.push(run.scheduledFor))
-    await waitUntil('a success', async () => (await shown())?.failuresInARow === 0)
+    await waitPatientlyUntil('a success', async () => (await shown())?.failuresInARow === 0)
     await task.stop()
     expect(times).toEqual([requestedAt])
   })
@@ -315,9 +315,9 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
     const record = () => firstStore.inspect('app/retired#terms')
     const task = a.elect('retired', untilAborted)
-    await waitUntil('the term', async () => Object((await record())?.meta).terms?.length === 1)
+    await waitPatientlyUntil('the term', async () => Object((await record())?.meta).terms?.length === 1)
     await task.stop()
-    await waitUntil('its end', async () => Object((await record())?.meta).terms[0].ending === 'stopped')
+    await waitPatientlyUntil('its end', async () => Object((await record())?.meta).terms[0].ending === 'stopped')
     expect(await b.forget('retired')).toBe(true)
     expect((await record())?.state).not.toBe('held')
   })
@@ -353,7 +353,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         })
         const before = times.length
         const task = leases.schedule('skewed', 200, (run) => times.push(run.scheduledFor.getTime()))
-        await waitUntil('a run', () => times.length > before)
+        await waitPatientlyUntil('a run', () => times.length > before)
         await task.stop()
         expect(skews[0] ?? 0).toBeCloseTo(aheadMs, -5)
         expect(times.at(-1)).toBeCloseTo(Date.now(), -6)
@@ -368,7 +368,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
     const token = await a.hold('revoked', RENEW_OFTEN, async (lease) => {
       expect(await b.revoke('revoked')).toMatchObject([{ holder: 'a' }])
-      await waitUntil('the abort', () => lease.signal.aborted)
+      await waitPatientlyUntil('the abort', () => lease.signal.aborted)
       expect([lease.signal.reason.reason, lease.held]).toEqual(['revoked', true])
       expect(await b.inspect('revoked')).toMatchObject({ holders: [{ holder: 'a' }], stopping: true })
       expect(await b.tryAcquire('revoked')).toBe(null)
@@ -381,7 +381,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
     const lease = await a.acquire('forced', RENEW_OFTEN)
     await b.revoke('forced', { force: true })
-    await waitUntil('the abort', () => lease.signal.aborted)
+    await waitPatientlyUntil('the abort', () => lease.signal.aborted)
     expect(lease.held).toBe(false)
     expect(await b.inspect('forced')).toMatchObject({ holders: [], stopping: false })
   })
@@ -390,19 +390,19 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     const [a, b, c] = clients as [OperatorClient, OperatorClient, OperatorClient]
     const ui = createUi({ leases: c })
     const leader = a.elect('shown/leader', untilAborted)
-    await waitUntil('a leader', () => leader.lease)
+    await waitPatientlyUntil('a leader', () => leader.lease)
     const others = [b.elect('shown/leader', untilAborted), b.schedule('shown/job', 3_600_000, () => {})]
     const standbys = ['nats', 'kubernetes', 'quorum'].includes(name) ? undefined : 1
     // The page pauses for many times the duration of a slow listing, so its first listings must find the schedule.
-    await waitUntil('the schedule', async () => (await c.inspect('shown/job')).schedule)
-    const rows = await waitUntil('both rows', async () => {
+    await waitPatientlyUntil('the schedule', async () => (await c.inspect('shown/job')).schedule)
+    const rows = await waitPatientlyUntil('both rows', async () => {
       const { rows } = await fetchListView(ui, { search: 'shown/' })
       return rows[0]?.waiting?.count === standbys && rows[1]?.schedule && rows
     })
     expect(rows).toMatchObject([{ kind: 'leader', holders: [{ holder: 'a' }] }, { kind: 'schedule' }])
     await leader.stop()
     const terms = async () => (await fetchKeyView(ui, 'shown/leader')).row.terms
-    await waitUntil('the next term', async () => (await terms()).length === 2)
+    await waitPatientlyUntil('the next term', async () => (await terms()).length === 2)
     expect(await terms()).toMatchObject([{ holder: 'a', end: { how: 'released' } }, { holder: 'b' }])
     await Promise.all(others.map(stop))
   })
@@ -413,9 +413,9 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     it('partitions are shared evenly, and move when a process stops', async () => {
       const all = share()
       const shares = () => all.map(({ owned }) => owned.length).join()
-      await waitUntil('even shares', () => shares() === '4,4,4')
+      await waitPatientlyUntil('even shares', () => shares() === '4,4,4')
       await all[0]?.stop()
-      await waitUntil('the move', () => shares() === '0,6,6')
+      await waitPatientlyUntil('the move', () => shares() === '0,6,6')
       expect(new Set(all.flatMap(({ owned }) => owned)).size).toBe(12)
     })
 
@@ -432,7 +432,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         meta: encodePlan([1]),
       })
       expect(await clients[0]?.forget('old')).toBe(true)
-      await waitUntil('the record is gone', async () => {
+      await waitPatientlyUntil('the record is gone', async () => {
         await Object(firstStore).prune({ olderThanMs: 0 })
         return (await firstStore.inspect(key)) === null
       })

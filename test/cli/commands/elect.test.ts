@@ -3,6 +3,7 @@
 import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { RedisServer } from '../../servers/redis.js'
+import { waitUntil } from '../../servers/waiting.js'
 import {
   createWorkspace,
   heartbeatCommand,
@@ -11,7 +12,6 @@ import {
   type Workspace,
   waitForNoProcess,
   waitForWaiter,
-  waitUntil,
 } from '../harness.js'
 import { freezeHolder } from '../store-lock.js'
 

@@ -4,7 +4,8 @@ import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
 import { openStoreUrl } from '../../../src/cli/stores/index.js'
-import { CLI_PATH, createWorkspace, releaseHolders, startHolder, waitForWaiter, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { CLI_PATH, createWorkspace, releaseHolders, startHolder, waitForWaiter } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 describe('ls', () => {

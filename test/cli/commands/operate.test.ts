@@ -2,7 +2,8 @@
 import { expect, it } from 'vitest'
 import { rerunCommand } from '../../../src/tasks/schedule/rerun-command.js'
 import { parseWithShell } from '../../core/shell-arguments.js'
-import { createWorkspace, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 it('a failing job is a problem in check and ls, shows its runs, and can be paused and requested', async () => {

@@ -1,6 +1,7 @@
 // Checks that the commands that read leave a store unchanged.
 import { expect } from 'vitest'
-import { type Workspace, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import type { Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 /** Runs all commands that read on an empty store and on one with a lease. `contents`: everything in the store. */

@@ -1,6 +1,7 @@
 // The store keeps a short error for a failed COMMAND, and the log has the full message.
 import { expect, it } from 'vitest'
-import { createWorkspace, SHORT_TTL, type Workspace, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace, SHORT_TTL, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const KEY = 'nightly-backup-of-the-orders-database'

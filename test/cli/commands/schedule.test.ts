@@ -3,6 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
+import { waitUntil } from '../../servers/waiting.js'
 import {
   createWorkspace,
   isProcessAlive,
@@ -10,7 +11,6 @@ import {
   SHORT_TTL,
   startOnTerminal,
   type Workspace,
-  waitUntil,
 } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 import { freezeHolder } from '../store-lock.js'

@@ -3,7 +3,8 @@ import { DatabaseSync } from '@photostructure/sqlite'
 import { createLeases, type LeaseClient } from 'holdfast'
 import { sqliteStore } from 'holdfast/sqlite'
 import { expect, it, onTestFinished } from 'vitest'
-import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace, type Workspace } from '../harness.js'
 
 function client(at: Workspace, holder: string): LeaseClient {
   const leases = createLeases({ store: sqliteStore({ path: at.file('leases.db'), Database: DatabaseSync }), holder })

@@ -2,7 +2,8 @@
 import { readdirSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
-import { CLI_PATH, createWorkspace, isProcessAlive, startOnTerminal, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { CLI_PATH, createWorkspace, isProcessAlive, startOnTerminal } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const OUTPUT = `\

@@ -2,7 +2,8 @@
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { programPath, requires } from '../../servers/programs.js'
-import { CLI_PATH, createWorkspace, startHolder, type Workspace, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { CLI_PATH, createWorkspace, startHolder, type Workspace } from '../harness.js'
 
 const NODE = process.execPath
 

@@ -1,6 +1,7 @@
 // `run --limit`, and the commands that show and revoke a key with several holders.
 import { expect, it } from 'vitest'
-import { createWorkspace, startHolder, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace, startHolder } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 it.concurrent('--limit 2 admits two commands, and a third only after the lease of a killed one has expired', async ({

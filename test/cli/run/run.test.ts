@@ -2,7 +2,8 @@
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
-import { CLI_PATH, createWorkspace, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { CLI_PATH, createWorkspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 describe('run', () => {

@@ -1,6 +1,7 @@
 // COMMAND's session can have further process groups: a script's step under `timeout`, or the workers of a supervisor.
 import { describe, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
+import { waitUntil } from '../../servers/waiting.js'
 import {
   createWorkspace,
   isProcessAlive,
@@ -9,7 +10,6 @@ import {
   SHORT_TTL,
   type Workspace,
   waitForNoProcess,
-  waitUntil,
 } from '../harness.js'
 import { freezeHolder } from '../store-lock.js'
 

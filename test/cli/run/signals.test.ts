@@ -2,6 +2,7 @@
 // `script` of util-linux provides a real terminal.
 import { existsSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
+import { waitUntil } from '../../servers/waiting.js'
 import {
   CLI_PATH,
   createWorkspace,
@@ -14,7 +15,6 @@ import {
   type Workspace,
   waitForNoProcess,
   waitForWaiter,
-  waitUntil,
 } from '../harness.js'
 import { lockStore } from '../store-lock.js'
 

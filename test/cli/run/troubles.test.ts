@@ -1,7 +1,8 @@
 // `--timeout`, the end of a scheduled run at a shutdown, and the warnings that the command prints.
 import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const UNTIL_GO = 'echo start >> log; while [ ! -e go ]; do sleep 0.05; done'

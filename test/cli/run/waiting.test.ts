@@ -1,6 +1,7 @@
 // The output of `run` and `elect` while another process holds the key.
 import { expect, it } from 'vitest'
-import { createWorkspace, releaseHolders, startHolder, startOnTerminal, waitForWaiter, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace, releaseHolders, startHolder, startOnTerminal, waitForWaiter } from '../harness.js'
 
 const ERASE = '\r\x1b[K'
 

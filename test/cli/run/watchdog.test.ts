@@ -7,7 +7,8 @@ import { addMs, type Instant, minInstant, msUntil, now } from '../../../src/cli/
 import { isGroupGone, signalGroup } from '../../../src/cli/run/process-group.js'
 import { fastStartEnv } from '../../runner/fast-start.js'
 import { readThreadStates } from '../../servers/ps.js'
-import { createWorkspace, isProcessAlive, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace, isProcessAlive } from '../harness.js'
 
 Object.assign(process.env, fastStartEnv())
 

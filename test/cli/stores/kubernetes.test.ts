@@ -8,9 +8,10 @@ import { SOAK } from '../../runner/soak.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { freePort } from '../../servers/ports.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { type MountedServiceAccount, mountServiceAccount } from '../../stores/kubernetes/harness.js'
 import { expectReadsChangeNothing } from '../commands/read-only-commands.js'
-import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const CLIENTS = fileURLToPath(new URL('../../clients/node_modules', import.meta.url))

@@ -8,8 +8,9 @@ import { buildClientOptions, parseMongodbUrl } from '../../../src/cli/stores/mon
 import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { freePort } from '../../servers/ports.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { readDocumentedOptions } from '../../stores/page-options.js'
-import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 const PASSWORD = 'tulip4711'

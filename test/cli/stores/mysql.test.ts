@@ -8,9 +8,10 @@ import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { mysqlStore } from '../../../src/stores/mysql/index.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { findOldClientFolder } from '../../stores/older-clients.js'
 import { expectClockWarning } from '../doctor/clock-offset.js'
-import { createWorkspace, releaseHolders, type Workspace, waitUntil } from '../harness.js'
+import { createWorkspace, releaseHolders, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 let server: MysqlServer

@@ -10,8 +10,9 @@ import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
 import { parseNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { natsStore } from '../../../src/stores/nats/index.js'
 import { NatsServer } from '../../servers/nats.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { startRevocableLogin } from '../../stores/nats/harness.js'
-import { createWorkspace, type OnTestFinished, startHolder, type Workspace, waitUntil } from '../harness.js'
+import { createWorkspace, type OnTestFinished, startHolder, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 describe('nats:', () => {

@@ -7,8 +7,9 @@ import { EtcdServer } from '../../servers/etcd.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
 import { electPrimary, MongodbServer, waitForPrimary } from '../../servers/mongodb.js'
 import { NatsServer } from '../../servers/nats.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { mountServiceAccount } from '../../stores/kubernetes/harness.js'
-import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { createWorkspace, type Workspace } from '../harness.js'
 
 const OPTIONS = { concurrent: true, timeout: 240_000 }
 

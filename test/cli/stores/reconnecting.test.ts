@@ -21,10 +21,11 @@ import { SOAK } from '../../runner/soak.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer, redisCli } from '../../servers/redis.js'
 import { RedisPrimaryEndpoint } from '../../servers/redis-address.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { findOldClientFolder } from '../../stores/older-clients.js'
 import { getClientKind } from '../../stores/redis/clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../../stores/redis/harness.js'
-import { createWorkspace, waitUntil } from '../harness.js'
+import { createWorkspace } from '../harness.js'
 
 vi.setConfig({ maxConcurrency: 8 })
 

@@ -6,6 +6,7 @@ import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { programPath } from '../../servers/programs.js'
 import { RedisCluster, RedisReplication, RedisServer, redisCli } from '../../servers/redis.js'
+import { waitUntil } from '../../servers/waiting.js'
 import {
   CLI_PATH,
   createWorkspace,
@@ -17,7 +18,6 @@ import {
   SHORT_TTL,
   type Workspace,
   waitForNoProcess,
-  waitUntil,
 } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 

@@ -5,8 +5,9 @@ import { fileURLToPath } from 'node:url'
 import type { Page } from 'playwright-core'
 import { expect, it } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { closePages, expectAccessible, newPage } from '../../ui/browser.js'
-import { createWorkspace, waitUntil } from '../harness.js'
+import { createWorkspace } from '../harness.js'
 
 const path = (name: string): string => fileURLToPath(new URL(`../../../${name}`, import.meta.url))
 

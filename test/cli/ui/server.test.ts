@@ -5,7 +5,8 @@ import { get } from 'node:http'
 import { expect, it, onTestFinished } from 'vitest'
 import { requires } from '../../servers/programs.js'
 import { RedisServer } from '../../servers/redis.js'
-import { createWorkspace, startHolder, waitUntil } from '../harness.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { createWorkspace, startHolder } from '../harness.js'
 
 async function statusFor(port: string, host: string): Promise<number> {
   const [response] = await once(get({ host: '127.0.0.1', port, path: '/?data=list', headers: { host } }), 'response')

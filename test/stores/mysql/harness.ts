@@ -3,7 +3,8 @@ import type { Pool, PoolOptions } from 'mysql2/promise'
 import { afterAll, afterEach, beforeAll } from 'vitest'
 import { type MysqlStore, type MysqlStoreOptions, mysqlStore } from '../../../src/stores/mysql/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
-import { MysqlServer, type MysqlServerOptions, waitUntil } from '../../servers/mysql.js'
+import { MysqlServer, type MysqlServerOptions } from '../../servers/mysql.js'
+import { waitUntil } from '../../servers/waiting.js'
 
 export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 

@@ -2,7 +2,7 @@
 // pruning concerns all keys of a table. The tables are created in advance, because that would delay running cases.
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { postgresStore } from '../../../src/stores/postgres/index.js'
-import { realSleep } from '../../servers/postgres.js'
+import { realSleep } from '../../servers/waiting.js'
 import { defineServerConformanceTests } from '../../testing/conformance/on-server.js'
 import type { ConnectedClient } from './clients.js'
 

@@ -17,7 +17,7 @@ import {
   postgresStore,
 } from '../../../src/stores/postgres/index.js'
 import { RESTORE_POLL_MS } from '../../../src/stores/shared/sql/restore.js'
-import { waitUntil } from '../../servers/postgres.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { clientKinds } from './clients.js'
 import {
   acquireOrThrow,

@@ -12,7 +12,8 @@ import {
   type HoldingPeriod,
   type RegisterWrite,
 } from '../../faults/checkers.js'
-import { RedisServer, realSleep, redisCli } from '../../servers/redis.js'
+import { RedisServer, redisCli } from '../../servers/redis.js'
+import { realSleep } from '../../servers/waiting.js'
 import { type ConnectedClient, getClientKind } from '../redis/clients.js'
 import { HOUR_MS, makeAcquireRequest } from '../redis/harness.js'
 import { connectAll, Masters } from './masters.js'

@@ -1,7 +1,7 @@
 // Runs the conformance suite on real Redis servers. Its cases run concurrently, each with its own prefix.
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { redisStore } from '../../../src/stores/redis/index.js'
-import { realSleep } from '../../servers/redis.js'
+import { realSleep } from '../../servers/waiting.js'
 import { defineServerConformanceTests } from '../../testing/conformance/on-server.js'
 import { extendedConformance } from '../../testing/conformance/renewed-ttl.js'
 import type { ConnectedClient } from './clients.js'

@@ -8,7 +8,8 @@ import {
   redisStore,
 } from '../../../src/stores/redis/index.js'
 import { openCache } from '../../cache/helpers.js'
-import { isRedis6, RedisCluster, redisCli, waitUntil } from '../../servers/redis.js'
+import { isRedis6, RedisCluster, redisCli } from '../../servers/redis.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { readDocSection } from '../page-section.js'
 import { clientKinds } from './clients.js'
 import { acquireOrThrow, HOUR_MS, RedisFixture, uniqueName } from './harness.js'

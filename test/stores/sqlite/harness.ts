@@ -106,15 +106,6 @@ export class SettableClock implements Clock {
   }
 }
 
-/** Polls until the condition holds. */
-export async function waitUntil(condition: () => boolean | Promise<boolean>, withinMs = 20_000): Promise<void> {
-  const endMs = performance.now() + withinMs
-  while (!(await condition())) {
-    if (performance.now() > endMs) throw new Error(`not within ${withinMs} ms: ${condition}`)
-    await new Promise((resolve) => setTimeout(resolve, 3))
-  }
-}
-
 /** The longest time for which timers could not fire while `run` went on. */
 export async function measureLongestBlockMs(run: () => Promise<unknown>): Promise<number> {
   let lastMs = performance.now()

@@ -4,7 +4,8 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdStoreOptions, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { CertificateAuthority } from '../../../servers/certificates.js'
-import { EtcdServer, enableAuth, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuth } from '../../../servers/etcd.js'
+import { waitUntil } from '../../../servers/waiting.js'
 
 const HOUR_MS = 3_600_000
 

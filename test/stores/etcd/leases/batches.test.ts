@@ -3,15 +3,10 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import {
-  EtcdServer,
-  enableAuthAndLogIn,
-  invalidateAuthTokens,
-  postToGateway,
-  waitUntil,
-} from '../../../servers/etcd.js'
+import { EtcdServer, enableAuthAndLogIn, invalidateAuthTokens, postToGateway } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
 import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
 const HOUR_MS = 3_600_000

@@ -4,8 +4,9 @@ import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, enableAuth, postToGateway, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuth, postToGateway } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { createNaiveLock } from './naive.js'
 
 const TTL_MS = 30_000

@@ -4,14 +4,8 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { CallOptions } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
-import {
-  EtcdCluster,
-  type EtcdServer,
-  LONG_TIMEOUT_MS,
-  postToGateway,
-  realSleep,
-  waitUntil,
-} from '../../../servers/etcd.js'
+import { EtcdCluster, type EtcdServer, LONG_TIMEOUT_MS, postToGateway } from '../../../servers/etcd.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 import { createNaiveSharedLease } from './naive.js'
 

@@ -3,7 +3,8 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, enableAuthAndLogIn, realSleep, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuthAndLogIn } from '../../../servers/etcd.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
 const SLEEP_MS = 5_000

@@ -1,7 +1,8 @@
 // Leases that last for years, as schedules use them to store a value, must not leave etcd leases behind.
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdServer, postToGateway, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, postToGateway } from '../../../servers/etcd.js'
+import { waitUntil } from '../../../servers/waiting.js'
 
 const YEAR_S = 365 * 86_400
 let server: EtcdServer

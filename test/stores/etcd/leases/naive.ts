@@ -1,7 +1,7 @@
 // Naive locks on etcd, as negative controls: they must fail the tests that Holdfast passes.
 
 import { LONG_TIMEOUT_MS, postToGateway } from '../../../servers/etcd.js'
-import { realSleep } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/waiting.js'
 
 type Answer = {
   succeeded?: boolean

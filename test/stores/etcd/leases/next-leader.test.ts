@@ -1,7 +1,8 @@
 // On etcd, a release reaches the first waiter without further reads, which would delay the next leader.
 import { expect, it, onTestFinished } from 'vitest'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdServer, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer } from '../../../servers/etcd.js'
+import { waitUntil } from '../../../servers/waiting.js'
 
 it('the first waiter is woken by the release alone, even if its reads fail', async () => {
   const server = await EtcdServer.start()

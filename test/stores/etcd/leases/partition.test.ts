@@ -3,7 +3,8 @@ import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdCluster, waitUntil } from '../../../servers/etcd.js'
+import { EtcdCluster } from '../../../servers/etcd.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
 describe('etcd, three members, some of them cut off', () => {

@@ -4,7 +4,8 @@ import { createLeases } from '../../../../src/index.js'
 import type { RenewRequest } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, postToGateway, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, postToGateway } from '../../../servers/etcd.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { createNaiveSharedLease } from './naive.js'
 
 const TTL_MS = 4_000

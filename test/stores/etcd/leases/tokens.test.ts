@@ -7,8 +7,9 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { LeaseEvent } from '../../../../src/index.js'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdFetch, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdServer, enableAuth, etcdctl, realSleep, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableAuth, etcdctl } from '../../../servers/etcd.js'
 import { programPath } from '../../../servers/programs.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 
 /** For so long a token of the tests is valid; a simple one counts from its last use, a jwt from a whole second. */
 const TOKEN_S = 3

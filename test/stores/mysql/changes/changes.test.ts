@@ -5,7 +5,8 @@ import type { ChangedRow } from '../../../../src/cache/index.js'
 import { mysqlChanges } from '../../../../src/stores/mysql/index.js'
 import { openCache, range } from '../../../cache/helpers.js'
 import { NO_EXPIRY } from '../../../cache/patterns/fixture.js'
-import { MysqlServer, waitUntil } from '../../../servers/mysql.js'
+import { MysqlServer } from '../../../servers/mysql.js'
+import { waitUntil } from '../../../servers/waiting.js'
 
 let server: MysqlServer
 beforeAll(async () => {

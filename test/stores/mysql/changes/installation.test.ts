@@ -8,7 +8,8 @@ import { type MysqlChangesOptions, mysqlChanges } from '../../../../src/stores/m
 import { openCacheWithRepairControl } from '../../../cache/follow/helpers.js'
 import { NO_EXPIRY } from '../../../cache/patterns/fixture.js'
 import { captureWarnings } from '../../../core/capture-warnings.js'
-import { MysqlServer, waitUntil } from '../../../servers/mysql.js'
+import { MysqlServer } from '../../../servers/mysql.js'
+import { waitUntil } from '../../../servers/waiting.js'
 
 let server: MysqlServer
 beforeAll(async () => {

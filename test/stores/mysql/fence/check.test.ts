@@ -5,7 +5,8 @@ import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { type MysqlFenceConnection, mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { interceptMethod } from '../../../fence/prune-cases.js'
-import { isMysql, waitUntil } from '../../../servers/mysql.js'
+import { isMysql } from '../../../servers/mysql.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { MysqlFixture, makeGrant, uniqueName } from '../harness.js'
 
 const bench = MysqlFixture.forSuite({ args: ['--innodb-lock-wait-timeout=300'] })

@@ -9,8 +9,8 @@ import { StoreError } from '../../../../src/core/errors.js'
 import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases } from '../../../../src/index.js'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
-import { realSleep, waitUntil } from '../../../servers/mysql.js'
 import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { createLenientClock, expireLease } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,

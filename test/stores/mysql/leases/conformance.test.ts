@@ -3,7 +3,8 @@
 import type { Pool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { isMysql, MysqlServer, realSleep } from '../../../servers/mysql.js'
+import { isMysql, MysqlServer } from '../../../servers/mysql.js'
+import { realSleep } from '../../../servers/waiting.js'
 import { defineServerConformanceTests } from '../../../testing/conformance/on-server.js'
 
 const SIDE_BY_SIDE = 20

@@ -6,8 +6,9 @@ import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { freePort, realSleep, waitUntil } from '../../../servers/mysql.js'
+import { freePort } from '../../../servers/ports.js'
 import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { createLenientClock, readRenewedAfterMs } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,

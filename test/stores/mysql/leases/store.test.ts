@@ -12,8 +12,9 @@ import { splitIntoChunks } from '../../../../src/core/lists.js'
 import { createLeases } from '../../../../src/index.js'
 import { checkVersion } from '../../../../src/stores/mysql/driver/mysql2.js'
 import { type MysqlPool, type MysqlStore, mysqlSchema, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { freePort, isMysql, waitUntil } from '../../../servers/mysql.js'
-import { createLateClock } from '../../../servers/waiting.js'
+import { isMysql } from '../../../servers/mysql.js'
+import { freePort } from '../../../servers/ports.js'
+import { createLateClock, waitUntil } from '../../../servers/waiting.js'
 import { expireLease } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,

@@ -7,7 +7,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases, type LeaseEvent, type Leases } from '../../../../src/index.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
-import { waitUntil } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { countRequests, NatsFixture } from '../harness.js'
 import { createNaiveElector } from './naive.js'
 

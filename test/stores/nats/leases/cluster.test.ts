@@ -5,7 +5,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
-import { waitUntil } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 
 const TTL_MS = 3_000
 const SOAK = process.env.HOLDFAST_SOAK === '1'

@@ -6,7 +6,7 @@ import { createLeases, type Leases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type NatsKv, natsStore } from '../../../../src/stores/nats/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
-import { waitUntil } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { countRequests, NatsFixture } from '../harness.js'
 import { createNaiveLock } from './naive.js'
 

@@ -8,7 +8,7 @@ import { whyUnsafe } from '../../../../src/stores/nats/driver/bucket.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { fromBucketKey, toBucketKey } from '../../../../src/stores/nats/leases/names.js'
 import { NatsServer } from '../../../servers/nats.js'
-import { waitUntil } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { countRequests, NatsFixture } from '../harness.js'
 
 const ask = (key: string, claim = systemRandom.claim()) => ({ key, claim, holder: `holder ${claim}`, ttlMs: 30_000 })

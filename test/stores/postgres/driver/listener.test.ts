@@ -2,7 +2,7 @@
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { describe, expect, it, vi } from 'vitest'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
-import { waitUntil } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { acquireOrThrow, makeAcquireRequest, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 /** A proxy that can stop answering: it still accepts connections then. */

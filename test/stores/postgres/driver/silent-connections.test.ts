@@ -8,7 +8,8 @@ import { createLeases } from '../../../../src/index.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { ROOT } from '../../../runner/projects.js'
-import { PostgresServer, waitUntil } from '../../../servers/postgres.js'
+import { PostgresServer } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/waiting.js'
 
 let server: PostgresServer
 beforeAll(async () => {

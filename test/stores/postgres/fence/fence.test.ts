@@ -4,7 +4,7 @@ import postgres from 'postgres'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
 import { type PostgresTransaction, postgresFence, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { waitUntil } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { createLenientClock, expireLease } from '../../shared/sql/timing.js'
 import {
   acquireOrThrow,

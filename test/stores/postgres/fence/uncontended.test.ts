@@ -10,7 +10,8 @@ import { guardTransaction } from '../../../../src/stores/postgres/driver/applica
 import { FenceChecker } from '../../../../src/stores/postgres/fence/check.js'
 import { type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
 import { captureWarnings } from '../../../core/capture-warnings.js'
-import { PgBouncer, PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
+import { PgBouncer, PgpoolII, PostgresServer } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { createPgPool } from '../clients.js'
 import { captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 

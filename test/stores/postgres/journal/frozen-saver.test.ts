@@ -7,7 +7,8 @@ import type { JournalBackend } from '../../../../src/cache/write/journal.js'
 import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { type PostgresClient, postgresJournal } from '../../../../src/stores/postgres/index.js'
 import { range } from '../../../cache/helpers.js'
-import { PostgresServer, waitUntil } from '../../../servers/postgres.js'
+import { PostgresServer } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { type ClientKind, clientKinds } from '../clients.js'
 
 const LIMIT = "tcp_user_timeout = '30s'"

@@ -3,7 +3,7 @@ import type pg from 'pg'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import type { PostgresStore } from '../../../../src/stores/postgres/index.js'
 import { Pruner } from '../../../../src/stores/shared/pruning.js'
-import { waitUntil } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import {
   acquireOrThrow,
   HOUR_MS,

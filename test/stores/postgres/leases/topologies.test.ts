@@ -7,8 +7,9 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { fixed } from '../../../../src/client/retry.js'
 import { createLeases } from '../../../../src/index.js'
 import { postgresFence, postgresSchema, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { PgBouncer, PostgresServer, realSleep, waitUntil } from '../../../servers/postgres.js'
+import { PgBouncer, PostgresServer } from '../../../servers/postgres.js'
 import { programPath } from '../../../servers/programs.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { clientKinds, createPgPool } from '../clients.js'
 import {
   acquireOrThrow,

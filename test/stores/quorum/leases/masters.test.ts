@@ -3,7 +3,8 @@
 // faults.test.ts checks in virtual time how long calls take while nodes hang.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases, LeaseLostError, type LeaseStore, StaleTokenError } from '../../../../src/index.js'
-import { realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
+import { redisCli } from '../../../servers/redis.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
 import {
   acquireOrThrow,

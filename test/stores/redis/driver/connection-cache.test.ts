@@ -5,7 +5,8 @@ import { redisCacheStore, redisStore } from '../../../../src/stores/redis/index.
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { loadModules } from '../../../cache/simulation/library.js'
 import { freePort } from '../../../servers/ports.js'
-import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, redisCli } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { getClientKind } from '../clients.js'
 import {
   createLockProbe,

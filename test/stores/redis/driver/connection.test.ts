@@ -17,7 +17,8 @@ import {
   redisStore,
 } from '../../../../src/stores/redis/index.js'
 import { freePort } from '../../../servers/ports.js'
-import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, redisCli } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS } from '../harness.js'
 import {

@@ -16,8 +16,8 @@ import {
   RedisReplication,
   type RedisServer,
   redisCli,
-  waitUntil,
 } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { type ClientKind, clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { topologyClientKinds } from '../topology-kinds.js'

@@ -11,8 +11,9 @@ import {
 } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisServer } from '../../../servers/redis.js'
 import { RedisPrimaryEndpoint } from '../../../servers/redis-address.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { HOUR_MS, uniqueName } from '../harness.js'
 
 export const RECOVERY_TIMEOUT_MS = 60_000

@@ -10,7 +10,8 @@ import { toStoreError } from '../../../../src/stores/redis/driver/failure.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { freePort } from '../../../servers/ports.js'
-import { isRedis6, RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
+import { isRedis6, RedisServer, redisCli } from '../../../servers/redis.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { clientKinds, getClientKind } from '../clients.js'
 import {
   acquireOrThrow,

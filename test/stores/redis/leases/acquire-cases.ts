@@ -1,7 +1,8 @@
 // Pitfalls of acquiring a lock and of waiting for it: lost and late replies, lost messages, waiters that have left the
 // queue.
 
-import { realSleep, redisCli } from '../../../servers/redis.js'
+import { redisCli } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/waiting.js'
 import { expectEventually, expectThat, type ServerCase, settleWithin } from './case-fixture.js'
 
 const unclear = (error: unknown) => (error as { code?: string } | undefined)?.code === 'STORE_ERROR'

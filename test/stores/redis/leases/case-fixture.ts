@@ -4,7 +4,8 @@ import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { type RedisCluster, RedisServer, realSleep } from '../../../servers/redis.js'
+import { type RedisCluster, RedisServer } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/waiting.js'
 import type { ClientKind } from '../clients.js'
 
 /** Enough for a step on a busy machine, and less than the ttls that a case must not wait for. */

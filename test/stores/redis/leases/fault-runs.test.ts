@@ -3,7 +3,8 @@
 // there were two holders at once.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
-import { RedisServer, realSleep, waitUntil } from '../../../servers/redis.js'
+import { RedisServer } from '../../../servers/redis.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { getClientKind } from '../clients.js'
 import { uniqueName } from '../harness.js'
 import { FaultFixture, type FaultRun, faultRuns } from './fault-runs.js'

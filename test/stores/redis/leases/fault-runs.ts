@@ -3,7 +3,8 @@
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { type RedisStore, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, redisCli } from '../../../servers/redis.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import type { ClientKind, ConnectedClient } from '../clients.js'
 
 export interface FaultRun {

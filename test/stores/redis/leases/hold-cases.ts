@@ -1,6 +1,7 @@
 // Pitfalls of holding and releasing a lock: renewals during the release, short and long outages, errors of the work.
 
-import { realSleep, redisCli } from '../../../servers/redis.js'
+import { redisCli } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/waiting.js'
 import { type CaseLease, expectEventually, expectThat, type ServerCase, settleWithin } from './case-fixture.js'
 
 /** The reason for which the lease was reported lost, if it was. */

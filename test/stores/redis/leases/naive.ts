@@ -2,7 +2,7 @@
 // Comments name the mistakes for which the cases fail it.
 import { randomUUID } from 'node:crypto'
 import { Cluster, Redis } from 'ioredis'
-import { waitUntil } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import type { CaseClient, CaseLease, CaseOptions, LockLibrary } from './case-fixture.js'
 
 const COMPARE_AND_DELETE = `

@@ -18,8 +18,9 @@ import {
   StoreError,
 } from '../../../../src/index.js'
 import { redisFence, redisStore } from '../../../../src/stores/redis/index.js'
-import { realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
+import { redisCli } from '../../../servers/redis.js'
 import { createSkippingClock } from '../../../servers/skipping-clock.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { getClientKind } from '../clients.js'
 import { HOUR_MS, RedisFixture, uniqueName } from '../harness.js'
 

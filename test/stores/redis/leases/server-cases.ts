@@ -1,7 +1,8 @@
 // Pitfalls of the server: it loses its scripts or its data, refuses writes as a replica, or puts keys into different
 // slots.
 
-import { realSleep, redisCli } from '../../../servers/redis.js'
+import { redisCli } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/waiting.js'
 import { type ClusterCase, expectEventually, expectThat, type ServerCase, settleWithin } from './case-fixture.js'
 
 export const clusterCases: ClusterCase[] = [

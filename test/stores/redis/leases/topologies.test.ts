@@ -15,8 +15,8 @@ import {
   RedisServer,
   redisCli,
   tryRedisCli,
-  waitUntil,
 } from '../../../servers/redis.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { type ClientKind, type ConnectedClient, clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName, waitInQueue } from '../harness.js'
 import { topologyClientKinds } from '../topology-kinds.js'

@@ -6,7 +6,8 @@ import Libsql from 'libsql'
 import { expect, it } from 'vitest'
 import type { SqliteDatabaseClass } from '../../../../src/stores/sqlite/index.js'
 import { WAL_CHECKPOINT_BYTES } from '../../../../src/stores/sqlite/leases/schema.js'
-import { makeAcquireRequest, runCase, type SqliteFixture, waitUntil } from '../harness.js'
+import { pollRapidlyUntil } from '../../../servers/waiting.js'
+import { makeAcquireRequest, runCase, type SqliteFixture } from '../harness.js'
 
 const MIB = 1024 ** 2
 
@@ -37,7 +38,7 @@ it('checkpoints come while the write lock is held, and the log does not grow wit
         const store = fixture.createStore({ Database: watched(fixture, seen) })
         const logBytes = () => statSync(`${fixture.path}-wal`).size
         let [round, most] = [0, 0]
-        await waitUntil(async () => {
+        await pollRapidlyUntil('the log has been checkpointed', async () => {
           const claim = `claim ${round++}`
           const keys = Array.from({ length: 100 }, (_, index) => `key ${index}`)
           await Promise.all(

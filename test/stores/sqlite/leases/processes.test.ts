@@ -6,8 +6,9 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { sqliteStore } from '../../../../src/stores/sqlite/index.js'
 import { bundleProgram } from '../../../bundle-program.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { expectClientsInstalled, loadDriver, NEWER_NODE_PATH } from '../drivers.js'
-import { makeAcquireRequest, waitUntil } from '../harness.js'
+import { makeAcquireRequest } from '../harness.js'
 import type { WorkerTask } from '../worker.js'
 
 const program = await bundleProgram(new URL('../worker.ts', import.meta.url))
@@ -86,7 +87,7 @@ describe('processes', () => {
       const store = sqliteStore({ path, Database })
       for (let round = 0; round < 4; round++) {
         const { child, said, ended } = start({ job: 'write', driver, name: `p${round}` })
-        await waitUntil(() => said.length > 2)
+        await waitUntil('the program has printed three lines', () => said.length > 2)
         child.kill('SIGKILL')
         const answer = await store.acquire(makeAcquireRequest(`mine ${round}`, 'a'))
         expect(answer.is).toBe('granted')

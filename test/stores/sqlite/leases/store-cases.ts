@@ -4,6 +4,7 @@ import { rmSync } from 'node:fs'
 import { StoreError } from '../../../../src/core/errors.js'
 import type { SqliteDatabase } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
+import { pollRapidlyUntil, waitUntil } from '../../../servers/waiting.js'
 import { openFileCases } from '../driver/open-file-cases.js'
 import {
   createFaultyDriver,
@@ -13,7 +14,6 @@ import {
   matchNotApplied,
   SettableClock,
   type SqliteCase,
-  waitUntil,
 } from '../harness.js'
 import { goldenDataCases } from './golden-data-cases.js'
 import { limitCases } from './limit-cases.js'
@@ -36,7 +36,11 @@ const waiting: SqliteCase[] = [
       // so reaches its timeout first.
       const endMs = performance.now() + 3_000
       let turns = 0
-      await waitUntil(() => answered || (++turns > 200 && performance.now() > endMs), 40_000)
+      await pollRapidlyUntil(
+        'an answer, or enough turns of the event loop',
+        () => answered || (++turns > 200 && performance.now() > endMs),
+        40_000,
+      )
       assert.equal(answered, false, `the call ended after ${turns} turns of the event loop`)
       db.exec('COMMIT')
       assert.deepEqual(await renewing, [{ is: 'renewed', ttlMs: 600_000 }])
@@ -225,7 +229,10 @@ const faults: SqliteCase[] = [
       const fresh = open()
       const granted = await fresh.acquire(makeAcquireRequest('k', 'new'))
       assert.equal(granted.is, 'granted')
-      await waitUntil(async () => (await stale.renew([{ key: 'k', claim: 'old', ttlMs: 30_000 }]))[0]?.is === 'lost')
+      await waitUntil(
+        'the stale lease is lost',
+        async () => (await stale.renew([{ key: 'k', claim: 'old', ttlMs: 30_000 }]))[0]?.is === 'lost',
+      )
       const refused = await stale.acquire(makeAcquireRequest('k', 'late'))
       assert.ok(refused.is === 'held' && refused.holder === 'holder of new')
     },
@@ -281,6 +288,7 @@ const time: SqliteCase[] = [
       const held = await other.acquire(makeAcquireRequest('k', 'b', { ttlMs: 300 }))
       assert.ok(held.is === 'held' && held.remainingMs <= 300, JSON.stringify(held))
       await waitUntil(
+        'the other store gets the key',
         async () => (await other.acquire(makeAcquireRequest('k', 'b', { ttlMs: 60_000 }))).is === 'granted',
       )
       assert.deepEqual(await one.renew([{ key: 'k', claim: 'a', ttlMs: 300 }]), [{ is: 'lost', reason: 'taken' }])
@@ -362,7 +370,7 @@ const upkeep: SqliteCase[] = [
         await store.release(makeGrant(`free-${round}`, 'a'))
       }
       const count = () => Number(Object.values(raw().prepare('SELECT count(*) FROM holdfast_lease').get() as object)[0])
-      await waitUntil(() => count() < 302)
+      await waitUntil('rows are pruned', () => count() < 302)
       await store.prune()
       assert.equal(count(), 2)
       assert.ok((await store.inspect('held'))?.state === 'held')
