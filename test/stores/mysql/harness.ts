@@ -4,7 +4,6 @@ import { afterAll, afterEach, beforeAll } from 'vitest'
 import { type MysqlStore, type MysqlStoreOptions, mysqlStore } from '../../../src/stores/mysql/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import { MysqlServer, type MysqlServerOptions } from '../../servers/mysql.js'
-import { waitUntil } from '../../servers/waiting.js'
 
 export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
@@ -20,12 +19,6 @@ export const expectRejection = (promise: Promise<unknown>): Promise<unknown> =>
     },
     (error) => error,
   )
-
-/** Waits for the pruning pass that a store starts after its first acquire. mysql2 has no public counters. */
-export function untilIdle({ pool }: Pool): Promise<unknown> {
-  const lists = pool as unknown as Record<'_allConnections' | '_freeConnections', { length: number }>
-  return waitUntil('idle connections', () => lists._freeConnections.length === lists._allConnections.length)
-}
 
 /** A server for the tests of one `describe`, and everything that they open on it. */
 export class MysqlFixture {
