@@ -1,4 +1,5 @@
-// One address in front of a server, such as a load balancer, a Kubernetes Service or a provider's primary endpoint.
+// A TCP proxy that stands in for a load balancer, a Kubernetes Service or a provider's primary endpoint. Tests use it
+// to switch servers behind one address, to make connections half-open, and to stall requests.
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 
@@ -8,27 +9,28 @@ const HOST = '127.0.0.1'
 export interface StalledConnection {
   /** Whether the client has closed the connection. */
   readonly isClosed: boolean
-  /** Delivers the requests after all. */
+  /** Delivers the requests that were held back, and stops stalling. */
   resume(): void
 }
 
 export class ServerProxy {
-  #target: number
+  #targetPort: number
   readonly #listener = createServer({ allowHalfOpen: true, noDelay: true }, (client) => this.#accept(client))
   /** The other end of each socket that still forwards its data. */
   readonly #peers = new Map<Socket, Socket>()
   readonly #sockets = new Set<Socket>()
-  #trap: { readonly request: RegExp; spring(stalled: StalledConnection): void } | undefined
+  /** The `stallAt` call that still waits for its request. */
+  #pendingStall: { readonly pattern: RegExp; resolve(stalled: StalledConnection): void } | undefined
   readonly #heldBack = new Map<Socket, Buffer[]>()
 
-  private constructor(target: number) {
-    this.#target = target
+  private constructor(targetPort: number) {
+    this.#targetPort = targetPort
   }
 
   static async start(server: { readonly port: number }): Promise<ServerProxy> {
-    const address = new ServerProxy(server.port)
-    await once(address.#listener.listen(0, HOST), 'listening')
-    return address
+    const proxy = new ServerProxy(server.port)
+    await once(proxy.#listener.listen(0, HOST), 'listening')
+    return proxy
   }
 
   get port(): number {
@@ -37,18 +39,18 @@ export class ServerProxy {
 
   /** Sends new connections to another server. Open connections stay where they are. */
   moveTo(server: { readonly port: number }): void {
-    this.#target = server.port
+    this.#targetPort = server.port
   }
 
-  /** The open connections deliver nothing from now on, and neither end sees the other close. New connections work. */
+  /** Makes the open connections half-open: they drop all data, and neither end sees the other close. New ones work. */
   silence(): void {
     this.#peers.clear()
   }
 
-  /** Resolves when a client sends such a request. Its connection delivers no request from then on. */
-  stallAt(request: RegExp): Promise<StalledConnection> {
-    return new Promise((spring) => {
-      this.#trap = { request, spring }
+  /** Resolves when a client sends a matching request. That request and all later ones on its connection are held. */
+  stallAt(pattern: RegExp): Promise<StalledConnection> {
+    return new Promise((resolve) => {
+      this.#pendingStall = { pattern, resolve }
     })
   }
 
@@ -63,31 +65,33 @@ export class ServerProxy {
   }
 
   #accept(client: Socket): void {
-    const server = connect({ host: HOST, port: this.#target, allowHalfOpen: true, noDelay: true })
-    client.on('data', (chunk) => this.#stallIfTrapped(client, chunk))
+    const server = connect({ host: HOST, port: this.#targetPort, allowHalfOpen: true, noDelay: true })
+    client.on('data', (chunk) => this.#stallIfMatching(client, chunk))
     this.#forward(client, server)
     this.#forward(server, client)
   }
 
-  #stallIfTrapped(client: Socket, chunk: Buffer): void {
-    if (!this.#trap?.request.test(chunk.toString('latin1'))) return
-    const held: Buffer[] = []
-    this.#heldBack.set(client, held)
-    this.#trap.spring({
+  #stallIfMatching(client: Socket, chunk: Buffer): void {
+    if (!this.#pendingStall?.pattern.test(chunk.toString('latin1'))) return
+
+    const heldChunks: Buffer[] = []
+    this.#heldBack.set(client, heldChunks)
+    this.#pendingStall.resolve({
       get isClosed() {
         return client.readableEnded || client.destroyed
       },
       resume: () => {
         this.#heldBack.delete(client)
-        this.#peers.get(client)?.write(Buffer.concat(held))
+        this.#peers.get(client)?.write(Buffer.concat(heldChunks))
       },
     })
-    this.#trap = undefined
+    this.#pendingStall = undefined
   }
 
   #forward(from: Socket, to: Socket): void {
     this.#peers.set(from, to)
     this.#sockets.add(from)
+
     from.on('data', (chunk) => this.#heldBack.get(from)?.push(chunk) ?? this.#peers.get(from)?.write(chunk))
     from.on('end', () => this.#peers.get(from)?.end())
     from.on('error', () => this.#peers.get(from)?.destroy())

@@ -1,5 +1,5 @@
-// Real etcd servers for the tests: private instances on free ports, started as children of the test process, stopped by
-// their process. Alone, or three that form a cluster.
+// Real etcd servers for the tests, standalone or as a cluster of three. Each is a private instance on free ports, and
+// runs as a child of the test process, which also stops it.
 import { execFile } from 'node:child_process'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
@@ -18,55 +18,55 @@ interface Member {
   readonly name: string
   readonly port: number
   readonly peerPort: number
-  /** Where the other members dial it, when that is not where it listens. */
-  readonly dialedAt?: number
+  /** The port that the other members connect to, if it differs from `peerPort` because a proxy is in between. */
+  readonly advertisedPeerPort?: number
   readonly folder: string
 }
 
-/** For a server that takes nothing but TLS: what it is started with, and how a client reaches it. */
+/** The arguments of a server that accepts only TLS, and a `fetch` that can connect to it. */
 export interface EtcdTlsOptions {
   readonly args: readonly string[]
   readonly fetch: EtcdFetch
 }
 
-/** One process of etcd. */
+/** One etcd process. */
 export class EtcdServer {
   readonly port: number
   readonly folder: string
-  readonly #secure: EtcdTlsOptions | undefined
+  readonly #tls: EtcdTlsOptions | undefined
   readonly #process: ServerProcess
 
   constructor(
-    { name, port, peerPort, dialedAt = peerPort, folder }: Member,
-    cluster: string,
-    more: readonly string[],
-    secure?: EtcdTlsOptions,
+    { name, port, peerPort, advertisedPeerPort = peerPort, folder }: Member,
+    initialCluster: string,
+    extraArgs: readonly string[],
+    tls?: EtcdTlsOptions,
   ) {
     this.port = port
     this.folder = folder
-    this.#secure = secure
+    this.#tls = tls
     const args = [
       ...['--name', name, '--data-dir', join(folder, 'data')],
       ...['--listen-client-urls', this.url, '--advertise-client-urls', this.url],
-      ...['--listen-peer-urls', `http://${HOST}:${peerPort}`, '--initial-cluster', cluster],
-      ...['--initial-advertise-peer-urls', `http://${HOST}:${dialedAt}`],
-      ...['--bcrypt-cost', '4'], // The cheapest: a login otherwise costs 64 times the processor time.
-      ...['--logger', 'zap', '--log-level', 'panic', ...more, ...(secure?.args ?? [])],
+      ...['--listen-peer-urls', `http://${HOST}:${peerPort}`, '--initial-cluster', initialCluster],
+      ...['--initial-advertise-peer-urls', `http://${HOST}:${advertisedPeerPort}`],
+      ...['--bcrypt-cost', '4'], // The minimum. By default, authentication takes 64 times as much CPU time.
+      ...['--logger', 'zap', '--log-level', 'panic', ...extraArgs, ...(tls?.args ?? [])],
     ]
     this.#process = new ServerProcess({ program: programPath('etcd'), args, folder })
   }
 
-  /** By default nothing waits for the disk. */
-  static async start(more: readonly string[] = ['--unsafe-no-fsync'], secure?: EtcdTlsOptions): Promise<EtcdServer> {
-    const [member] = await members(1)
+  /** Starts a standalone server, by default without fsync. */
+  static async start(extraArgs: readonly string[] = ['--unsafe-no-fsync'], tls?: EtcdTlsOptions): Promise<EtcdServer> {
+    const [member] = await allocateMembers(1)
     if (member === undefined) throw new Error('no member')
-    const server = new EtcdServer(member, `${member.name}=http://${HOST}:${member.peerPort}`, more, secure)
+    const server = new EtcdServer(member, `${member.name}=http://${HOST}:${member.peerPort}`, extraArgs, tls)
     await server.start()
     return server
   }
 
   get url(): string {
-    return `${this.#secure === undefined ? 'http' : 'https'}://${HOST}:${this.port}`
+    return `${this.#tls === undefined ? 'http' : 'https'}://${HOST}:${this.port}`
   }
 
   launch(): void {
@@ -77,10 +77,10 @@ export class EtcdServer {
     await this.#process.waitUntilReady(async () => {
       try {
         const signal = AbortSignal.timeout(2_000)
-        if (this.#secure === undefined) return (await fetch(`${this.url}/health`, { signal })).status === 200
-        // It answers HTTP when it is ready, be it that the method is wrong.
+        if (this.#tls === undefined) return (await fetch(`${this.url}/health`, { signal })).status === 200
+        // Any response shows that the server is ready, even one that rejects the POST method.
         return (
-          (await this.#secure.fetch(`${this.url}/health`, { method: 'POST', headers: {}, body: '', signal })).status > 0
+          (await this.#tls.fetch(`${this.url}/health`, { method: 'POST', headers: {}, body: '', signal })).status > 0
         )
       } catch {
         return false
@@ -88,19 +88,19 @@ export class EtcdServer {
     })
   }
 
-  /** What the members call it, as hexadecimal digits. */
+  /** Returns the server's member id in hexadecimal. */
   async readMemberId(): Promise<string> {
     const { header } = await postToGateway(this.url, '/v3/maintenance/status', {})
     return BigInt((header as { member_id: string }).member_id).toString(16)
   }
 
-  /** Starts it, again with what is on its disk. */
+  /** Starts or restarts the server with the data on its disk. */
   async start(): Promise<void> {
     this.launch()
     await this.waitUntilHealthy()
   }
 
-  /** It keeps its connections, and answers nothing until `thaw`. */
+  /** Pauses the server until `thaw`. Its connections stay open, but get no response. */
   freeze(): Promise<void> {
     return this.#process.freeze()
   }
@@ -109,7 +109,7 @@ export class EtcdServer {
     this.#process.thaw()
   }
 
-  /** Lets this process end while it runs. */
+  /** Lets the test process exit while the server runs. */
   unref(): void {
     this.#process.unref()
   }
@@ -134,15 +134,21 @@ export class EtcdCluster {
   }
 
   /**
-   * `cuttable`: the members' network goes through this process, which then must not be busy for as long as an election
-   * takes.
+   * With `cuttable`, the traffic between members goes through proxies in this process, so that `isolate` can cut it.
+   * The test must then not block its event loop for as long as an election takes.
    */
   static async start({ cuttable = false } = {}): Promise<EtcdCluster> {
-    const made = await members(3)
-    const network = cuttable ? await PeerNetwork.start(made.map(({ peerPort }) => peerPort)) : undefined
-    const all = made.map((member, i) => ({ ...member, dialedAt: network?.ports[i] ?? member.peerPort }))
-    const cluster = all.map(({ name, dialedAt }) => `${name}=http://${HOST}:${dialedAt}`).join(',')
-    const nodes = all.map((member) => new EtcdServer(member, cluster, ['--unsafe-no-fsync']))
+    const allocated = await allocateMembers(3)
+    const network = cuttable ? await PeerNetwork.start(allocated.map(({ peerPort }) => peerPort)) : undefined
+    const members = allocated.map((member, i) => ({
+      ...member,
+      advertisedPeerPort: network?.ports[i] ?? member.peerPort,
+    }))
+    const initialCluster = members
+      .map(({ name, advertisedPeerPort }) => `${name}=http://${HOST}:${advertisedPeerPort}`)
+      .join(',')
+
+    const nodes = members.map((member) => new EtcdServer(member, initialCluster, ['--unsafe-no-fsync']))
     for (const node of nodes) node.launch()
     await Promise.all(nodes.map((node) => node.waitUntilHealthy()))
     network?.setMemberIds(await Promise.all(nodes.map((node) => node.readMemberId())))
@@ -162,7 +168,7 @@ export class EtcdCluster {
     return this.nodes.map(({ url }) => url)
   }
 
-  /** The member that leads now, as those that answer see it. */
+  /** Waits until a member reports itself as the leader, and returns it. Members that do not respond are skipped. */
   async waitForLeader(): Promise<EtcdServer> {
     return await waitUntil(
       'a leader',
@@ -184,19 +190,20 @@ export class EtcdCluster {
   }
 }
 
-async function members(count: number): Promise<Member[]> {
-  const made: Member[] = []
+/** Reserves the ports and creates the folder of each member. */
+async function allocateMembers(count: number): Promise<Member[]> {
+  const members: Member[] = []
   for (let i = 0; i < count; i++) {
     const folder = createServerFolder('etcd')
-    made.push({ name: `n${i}`, port: await freePort(), peerPort: await freePort(), folder })
+    members.push({ name: `n${i}`, port: await freePort(), peerPort: await freePort(), folder })
   }
-  return made
+  return members
 }
 
-/** A timeout for `post` that outlasts a stall. The default is short, for servers that a test has frozen. */
+/** A timeout for `postToGateway` that outlasts a stall. The default is short, for servers that a test has frozen. */
 export const LONG_TIMEOUT_MS = 60_000
 
-/** One request to a gateway, as a person with curl would send it. */
+/** Sends one request directly to etcd's JSON gateway, as curl would. Rejects unless the status is 200. */
 export async function postToGateway(
   url: string,
   path: string,
@@ -205,9 +212,9 @@ export async function postToGateway(
 ): Promise<Record<string, unknown>> {
   const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(timeoutMs) }
   const response = await fetch(url + path, init)
-  const answer = (await response.json()) as Record<string, unknown>
-  if (response.status !== 200) throw new Error(JSON.stringify(answer))
-  return answer
+  const responseBody = (await response.json()) as Record<string, unknown>
+  if (response.status !== 200) throw new Error(JSON.stringify(responseBody))
+  return responseBody
 }
 
 /** Runs etcdctl. */
@@ -218,31 +225,34 @@ export async function etcdctl(url: string, ...command: string[]): Promise<string
 }
 
 /**
- * Switches authentication on. The user `app`, password `p`, has rights for what is under `holdfast/`. `tls`: flags of
- * etcdctl.
+ * Enables authentication, and creates the user `app` (password `p`), which can read and write the keys under
+ * `holdfast/`. `tlsFlags` are passed to etcdctl.
  */
-export async function enableAuth(url: string, ...tls: string[]): Promise<void> {
-  const ctl = (...command: string[]) => etcdctl(url, ...tls, ...command)
-  await ctl('user', 'add', 'root:r')
-  await ctl('user', 'grant-role', 'root', 'root').catch(async () => {
-    await ctl('role', 'add', 'root')
-    await ctl('user', 'grant-role', 'root', 'root')
+export async function enableAuth(url: string, ...tlsFlags: string[]): Promise<void> {
+  const runEtcdctl = (...command: string[]) => etcdctl(url, ...tlsFlags, ...command)
+
+  await runEtcdctl('user', 'add', 'root:r')
+  await runEtcdctl('user', 'grant-role', 'root', 'root').catch(async () => {
+    await runEtcdctl('role', 'add', 'root')
+    await runEtcdctl('user', 'grant-role', 'root', 'root')
   })
-  await ctl('user', 'add', 'app:p')
-  await ctl('role', 'add', 'leases')
-  await ctl('role', 'grant-permission', 'leases', 'readwrite', '--prefix=true', 'holdfast/')
-  await ctl('user', 'grant-role', 'app', 'leases')
-  await ctl('auth', 'enable')
+
+  await runEtcdctl('user', 'add', 'app:p')
+  await runEtcdctl('role', 'add', 'leases')
+  await runEtcdctl('role', 'grant-permission', 'leases', 'readwrite', '--prefix=true', 'holdfast/')
+  await runEtcdctl('user', 'grant-role', 'app', 'leases')
+
+  await runEtcdctl('auth', 'enable')
 }
 
-/** The same. Gives the headers with which root sends requests. */
+/** Calls `enableAuth`, and returns the headers that authenticate a request as root. */
 export async function enableAuthAndLogIn(url: string): Promise<{ readonly authorization: string }> {
   await enableAuth(url)
   const { token } = await postToGateway(url, '/v3/auth/authenticate', { name: 'root', password: 'r' })
   return { authorization: String(token) }
 }
 
-/** All tokens of the user are void from now on; its password is what it was. */
+/** Invalidates all auth tokens of the user `app`, by setting its password to the same value again. */
 export async function invalidateAuthTokens(url: string, headers: { readonly authorization: string }): Promise<void> {
   const body = JSON.stringify({ name: 'app', password: 'p' })
   await fetch(`${url}/v3/auth/user/changepw`, { method: 'POST', headers, body })

@@ -19,8 +19,8 @@ import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 
 const run = promisify(execFile)
-const TEMPLATES = fileURLToPath(new URL('../../.cache/templates', import.meta.url))
-const IN_MEMORY = '/dev/shm'
+const TEMPLATES_FOLDER = fileURLToPath(new URL('../../.cache/templates', import.meta.url))
+const IN_MEMORY_FOLDER = '/dev/shm'
 const MIN_FREE_BYTES = 4 * 2 ** 30
 
 export interface User {
@@ -39,31 +39,34 @@ export function serverUser(): User | undefined {
   return nobody
 }
 
-const folders = new Set<string>()
+const createdFolders = new Set<string>()
 process.once('exit', () => {
-  for (const folder of folders) removeFolder(folder)
+  for (const folder of createdFolders) removeFolder(folder)
 })
 
 /** Creates a folder for one server. It is removed at exit at the latest. */
 export function createServerFolder(name: string, owner?: User): string {
   const folder = mkdtempSync(join(parentFolder(), `holdfast-${name}-`))
-  folders.add(folder)
+  createdFolders.add(folder)
   if (owner !== undefined) chownSync(folder, owner.uid, owner.gid)
   return folder
 }
 
 export function removeFolder(folder: string): void {
   rmSync(folder, { recursive: true, force: true, maxRetries: 3 })
-  folders.delete(folder)
+  createdFolders.delete(folder)
 }
 
-/** Tests keep data in memory if there is room: it outlives a killed server there too. Benchmarks measure the disk. */
+/**
+ * Tests keep their data in memory if there is room, since it survives a killed server there too. Benchmarks use the
+ * disk, because they must measure it.
+ */
 function parentFolder(): string {
   if (process.env.VITEST === undefined) return tmpdir()
   try {
-    accessSync(IN_MEMORY, constants.W_OK)
-    const { bavail, bsize } = statfsSync(IN_MEMORY)
-    return bavail * bsize >= MIN_FREE_BYTES ? IN_MEMORY : tmpdir()
+    accessSync(IN_MEMORY_FOLDER, constants.W_OK)
+    const { bavail, bsize } = statfsSync(IN_MEMORY_FOLDER)
+    return bavail * bsize >= MIN_FREE_BYTES ? IN_MEMORY_FOLDER : tmpdir()
   } catch {
     return tmpdir() // macOS has no such folder.
   }
@@ -79,27 +82,30 @@ export interface Template {
   create(): Promise<unknown>
 }
 
-/** Fills the folder `data` from a template in `.cache`. Only the first server of a checkout creates its data. */
-export async function fillFromTemplate(data: string, { program, key, owner, create }: Template): Promise<void> {
+/** Fills `dataFolder` from a template in `.cache`. Only the first server of a checkout has to call `create`. */
+export async function fillFromTemplate(dataFolder: string, { program, key, owner, create }: Template): Promise<void> {
   const { size, mtimeMs } = statSync(program)
   const hash = createHash('sha256').update(JSON.stringify([program, size, mtimeMs, process.getuid?.(), key]))
-  const template = join(TEMPLATES, `${basename(program)}-${hash.digest('hex').slice(0, 12)}`)
+  const template = join(TEMPLATES_FOLDER, `${basename(program)}-${hash.digest('hex').slice(0, 12)}`)
+
   if (!existsSync(template)) {
     await create()
-    return saveTemplate(data, template)
+    return saveTemplate(dataFolder, template)
   }
-  await run('cp', ['-R', template, data])
-  if (owner !== undefined) await run('chown', ['-R', `${owner.uid}:${owner.gid}`, data])
+
+  await run('cp', ['-R', template, dataFolder])
+  if (owner !== undefined) await run('chown', ['-R', `${owner.uid}:${owner.gid}`, dataFolder])
 }
 
-/** The rename shows other test processes a whole template or none. */
-async function saveTemplate(data: string, template: string): Promise<void> {
-  mkdirSync(TEMPLATES, { recursive: true })
-  const draft = mkdtempSync(join(TEMPLATES, 'draft-'))
+/** Copies into a draft folder and then renames it, so that other test processes never see a partial template. */
+async function saveTemplate(dataFolder: string, template: string): Promise<void> {
+  mkdirSync(TEMPLATES_FOLDER, { recursive: true })
+  const draft = mkdtempSync(join(TEMPLATES_FOLDER, 'draft-'))
   try {
-    await run('cp', ['-R', data, join(draft, 'data')])
+    await run('cp', ['-R', dataFolder, join(draft, 'data')])
     renameSync(join(draft, 'data'), template)
   } catch (error) {
+    // Another process may have saved the same template first.
     if (!existsSync(template)) throw error
   } finally {
     rmSync(draft, { recursive: true, force: true })

@@ -1,13 +1,16 @@
-// A server that stands still, with its connections open. SIGSTOP reaches the threads of a process one by one: on a busy
-// machine some of them went on for 40 ms, long enough to answer the request that was to find a server that hangs.
+// Freezes a server process, which keeps its connections open but stops responding.
 import type { ChildProcess } from 'node:child_process'
 import { readThreadStates } from './ps.js'
 import { waitUntil } from './waiting.js'
 
-/** Resolves once none of its threads runs. */
+/**
+ * Resolves once every thread has stopped (state T). SIGSTOP reaches the threads one by one, and on a busy machine some
+ * have kept running for 40 ms. That is long enough to answer a request that the test expects to hang.
+ */
 export async function freeze(server: ChildProcess | undefined): Promise<void> {
   const pid = server?.pid
   if (pid === undefined) throw new Error('a server that does not run cannot be frozen')
+
   process.kill(pid, 'SIGSTOP')
-  await waitUntil(`server ${pid} stands still`, () => readThreadStates(pid).every((state) => state === 'T'))
+  await waitUntil(`server ${pid} has stopped`, () => readThreadStates(pid).every((state) => state === 'T'))
 }

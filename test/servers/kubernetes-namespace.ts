@@ -10,11 +10,11 @@ export interface ApiRequestOptions {
 }
 
 interface KubernetesAdmin {
-  ask<Answer>(method: string, path: string, options?: ApiRequestOptions): Promise<Answer>
+  ask<Result>(method: string, path: string, options?: ApiRequestOptions): Promise<Result>
 }
 
 export type Verb = 'get' | 'create' | 'update' | 'list' | 'watch'
-/** The verbs in the Role of the docs. */
+/** The verbs in the documented Role. */
 export const ROLE_VERBS: readonly Verb[] = ['get', 'create', 'update', 'list', 'watch']
 
 export interface ServiceAccount {
@@ -23,20 +23,20 @@ export interface ServiceAccount {
   allow(verbs: readonly Verb[]): Promise<void>
 }
 
-const RBAC = 'rbac.authorization.k8s.io'
+const RBAC_API_GROUP = 'rbac.authorization.k8s.io'
 
 export class KubernetesNamespace {
   readonly name: string
-  /** The token of a service account that has the Role of the docs and no other right. */
+  /** The token of a service account that has the documented Role and no other privileges. */
   token = ''
   readonly #admin: KubernetesAdmin
-  readonly #leases: string
-  #accounts = 0
+  readonly #leasesPath: string
+  #accountCount = 0
 
   private constructor(admin: KubernetesAdmin, name: string) {
     this.#admin = admin
     this.name = name
-    this.#leases = `/apis/coordination.k8s.io/v1/namespaces/${name}/leases`
+    this.#leasesPath = `/apis/coordination.k8s.io/v1/namespaces/${name}/leases`
   }
 
   static async create(admin: KubernetesAdmin, name: string): Promise<KubernetesNamespace> {
@@ -46,23 +46,29 @@ export class KubernetesNamespace {
     return namespace
   }
 
-  /** Creates a service account with the Role of the docs, or with these verbs in their place. */
+  /** Creates a service account with the documented Role. If `verbs` are given, they replace the Role's verbs. */
   async createAccount(verbs?: readonly Verb[]): Promise<ServiceAccount> {
-    const [admin, namespace, name] = [this.#admin, this.name, `app-${++this.#accounts}`]
-    const accounts = `/api/v1/namespaces/${namespace}/serviceaccounts`
-    const rbac = `/apis/${RBAC}/v1/namespaces/${namespace}`
+    const admin = this.#admin
+    const namespace = this.name
+    const name = `app-${++this.#accountCount}`
+    const accountsPath = `/api/v1/namespaces/${namespace}/serviceaccounts`
+    const rbacPath = `/apis/${RBAC_API_GROUP}/v1/namespaces/${namespace}`
     const role = kubernetesRole({ namespace, name })
     const binding = {
       metadata: { name },
-      roleRef: { apiGroup: RBAC, kind: 'Role', name },
+      roleRef: { apiGroup: RBAC_API_GROUP, kind: 'Role', name },
       subjects: [{ kind: 'ServiceAccount', name, namespace }],
     }
-    await admin.ask('POST', accounts, { body: { metadata: { name } } })
-    await admin.ask('POST', `${rbac}/roles`, { body: role })
-    await admin.ask('POST', `${rbac}/rolebindings`, { body: binding })
-    const { status } = await admin.ask<{ status: { token: string } }>('POST', `${accounts}/${name}/token`, { body: {} })
+
+    await admin.ask('POST', accountsPath, { body: { metadata: { name } } })
+    await admin.ask('POST', `${rbacPath}/roles`, { body: role })
+    await admin.ask('POST', `${rbacPath}/rolebindings`, { body: binding })
+    const { status } = await admin.ask<{ status: { token: string } }>('POST', `${accountsPath}/${name}/token`, {
+      body: {},
+    })
+
     const allow = async (verbs: readonly Verb[]) => {
-      await admin.ask('PUT', `${rbac}/roles/${name}`, { body: role.replace(/verbs: .*/, `verbs: [${verbs}]`) })
+      await admin.ask('PUT', `${rbacPath}/roles/${name}`, { body: role.replace(/verbs: .*/, `verbs: [${verbs}]`) })
       await this.#waitForVerbs(status.token, verbs)
     }
     await (verbs === undefined ? this.#waitForVerbs(status.token, ROLE_VERBS) : allow(verbs))
@@ -72,7 +78,7 @@ export class KubernetesNamespace {
   /** Returns the Lease, or undefined if there is none. */
   async readLease(name: string): Promise<KubernetesLease | undefined> {
     try {
-      return await this.#admin.ask('GET', `${this.#leases}/${name}`)
+      return await this.#admin.ask('GET', `${this.#leasesPath}/${name}`)
     } catch (error) {
       if ((error as { code?: unknown }).code === 404) return undefined
       throw error
@@ -80,21 +86,22 @@ export class KubernetesNamespace {
   }
 
   async listLeases(): Promise<KubernetesLease[]> {
-    return (await this.#admin.ask<{ items: KubernetesLease[] }>('GET', this.#leases)).items
+    return (await this.#admin.ask<{ items: KubernetesLease[] }>('GET', this.#leasesPath)).items
   }
 
   async createLease(body: KubernetesLease): Promise<void> {
-    await this.#admin.ask('POST', this.#leases, { body })
+    await this.#admin.ask('POST', this.#leasesPath, { body })
   }
 
   async deleteLease(name: string): Promise<void> {
-    await this.#admin.ask('DELETE', `${this.#leases}/${name}`)
+    await this.#admin.ask('DELETE', `${this.#leasesPath}/${name}`)
   }
 
-  /** The server authorizes from a cache, so a change of a Role takes a moment. */
+  /** The server authorizes from a cache, so a changed Role takes a moment to apply. */
   async #waitForVerbs(token: string, verbs: readonly Verb[]): Promise<void> {
     type Review = { status: { resourceRules: { verbs: string[]; resources: string[] }[] } }
     const path = '/apis/authorization.k8s.io/v1/selfsubjectrulesreviews'
+
     await waitUntil(`the account may ${verbs}`, async () => {
       const { status } = await this.#admin.ask<Review>('POST', path, {
         token,

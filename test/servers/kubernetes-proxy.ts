@@ -18,18 +18,18 @@ export interface ErrorStatus {
   readonly retryAfterSeconds?: number
 }
 
-/** A fault for the next requests of a verb. */
+/** A fault for the next `times` requests with this verb (default: 1). */
 export type Fault = { readonly verb: Verb; readonly times?: number } & (
   | { readonly is: 'applied' } // Forwarded, and answered with 504.
-  | { readonly is: 'late' } // Answered with 504, and forwarded when the test calls it from `late`.
+  | { readonly is: 'late' } // Answered with 504, and forwarded only when the test sends it through `delayedRequests`.
   | { readonly is: 'hang' } // Forwarded, and never answered.
   | { readonly is: 'lost' } // Forwarded, and then the connection breaks.
   | { readonly is: 'slow'; readonly ms: number } // Forwarded, and the response is delayed.
   | { readonly is: 'refuse'; readonly refusal: ErrorStatus } // Not forwarded.
 )
 
-const LEASES = /^\/apis\/coordination\.k8s\.io\/v1\/namespaces\/[^/]+\/leases(?:\/([^/]+))?$/
-const TIMEOUT: ErrorStatus = {
+const LEASES_PATH = /^\/apis\/coordination\.k8s\.io\/v1\/namespaces\/[^/]+\/leases(?:\/([^/]+))?$/
+const TIMEOUT_STATUS: ErrorStatus = {
   code: 504,
   reason: 'Timeout',
   message: 'request did not complete within the allotted timeout',
@@ -43,7 +43,7 @@ export class KubernetesProxy implements KubernetesAddress {
   readonly requests: string[] = []
   /** The bearer token of each of those requests. */
   readonly tokens: string[] = []
-  /** These tokens are corrupted in transit, so the server answers 401. It would cache a deleted account for 10 s. */
+  /** The proxy corrupts these tokens to get an immediate 401. The server would cache a deleted account for 10 s. */
   readonly revokedTokens: Set<string> = new Set()
   /** The requests that `late` faults hold back. Each function sends one, and rejects if the server refuses it. */
   readonly delayedRequests: (() => Promise<void>)[] = []
@@ -52,10 +52,10 @@ export class KubernetesProxy implements KubernetesAddress {
   /** The response to a GET that accepts the server's cache (`resourceVersion=0`), as if that cache lagged. */
   staleLease: object | undefined
   readonly #host: string
-  readonly #upstream: string
+  readonly #upstreamUrl: string
   readonly #agent: Agent
   readonly #listener: Server
-  readonly #faults: { readonly fault: Fault; left: number }[] = []
+  readonly #faults: { readonly fault: Fault; remaining: number }[] = []
   readonly #watches = new Set<ServerResponse>()
   readonly #sockets = new Set<Socket>()
 
@@ -64,7 +64,7 @@ export class KubernetesProxy implements KubernetesAddress {
     this.url = `https://${host.includes(':') ? `[${host}]` : host}:${port}`
     this.ca = server.ca
     this.#host = host
-    this.#upstream = server.url
+    this.#upstreamUrl = server.url
     this.#agent = new Agent({ keepAlive: true, ca: server.ca })
     this.#listener = createServer({ ...server.certificate, keepAliveTimeout: 0 }, (incoming, response) => {
       this.#handle(incoming, response).catch(() => response.destroy())
@@ -92,9 +92,10 @@ export class KubernetesProxy implements KubernetesAddress {
   }
 
   injectFault(fault: Fault): void {
-    this.#faults.push({ fault, left: fault.times ?? 1 })
+    this.#faults.push({ fault, remaining: fault.times ?? 1 })
   }
 
+  /** Removes the faults that `injectFault` has queued. */
   heal(): void {
     this.#faults.length = 0
   }
@@ -106,7 +107,7 @@ export class KubernetesProxy implements KubernetesAddress {
 
   /** Sends every watch the error that follows a compaction. The client must then close its watch. */
   expireWatches(): void {
-    const object = statusOf({ code: 410, reason: 'Expired', message: 'too old resource version' })
+    const object = toStatusObject({ code: 410, reason: 'Expired', message: 'too old resource version' })
     for (const watch of this.#watches) watch.write(`${JSON.stringify({ type: 'ERROR', object })}\n`)
   }
 
@@ -128,51 +129,56 @@ export class KubernetesProxy implements KubernetesAddress {
   }
 
   async #handle(incoming: IncomingMessage, response: ServerResponse): Promise<void> {
-    const url = new URL(`${this.#upstream}${incoming.url}`)
+    const url = new URL(`${this.#upstreamUrl}${incoming.url}`)
     const body = await buffer(incoming)
     const forward = () => this.#forward(incoming, url, body)
-    const path = LEASES.exec(url.pathname)
-    if (path === null) return relay(await forward(), response)
+    const pathMatch = LEASES_PATH.exec(url.pathname)
+    if (pathMatch === null) return relay(await forward(), response)
 
-    const name = path[1]
-    const verb = verbOf(incoming.method, name, url)
+    const name = pathMatch[1]
+    const verb = requestVerb(incoming.method, name, url)
     this.requests.push(name === undefined ? verb : `${verb} ${name}`)
-    this.tokens.push(tokenOf(incoming))
+    this.tokens.push(bearerToken(incoming))
+
     const fault = this.#takeFault(verb)
     if (fault?.is === 'refuse') return refuse(response, fault.refusal)
     if (fault?.is === 'late') {
       this.delayedRequests.push(async () => expectSuccess(await forward()))
-      return refuse(response, TIMEOUT)
+      return refuse(response, TIMEOUT_STATUS)
     }
     if (verb === 'get' && this.staleLease !== undefined && url.searchParams.get('resourceVersion') === '0')
       return sendJson(response, 200, this.staleLease)
 
-    const answer = await forward()
-    if (verb === 'watch' && answer.statusCode === 200) return this.#relayWatch(answer, response)
+    const upstreamResponse = await forward()
+    if (verb === 'watch' && upstreamResponse.statusCode === 200) return this.#relayWatch(upstreamResponse, response)
     if (fault?.is === 'slow') await realSleep(fault.ms)
-    if (fault === undefined || fault.is === 'slow') return relay(answer, response)
-    await buffer(answer)
-    if (fault.is === 'applied') refuse(response, TIMEOUT)
+    if (fault === undefined || fault.is === 'slow') return relay(upstreamResponse, response)
+
+    // The remaining faults discard the server's response. With `hang`, the client gets nothing in its place.
+    await buffer(upstreamResponse)
+    if (fault.is === 'applied') refuse(response, TIMEOUT_STATUS)
     if (fault.is === 'lost') response.destroy()
   }
 
   #forward(incoming: IncomingMessage, url: URL, body: Buffer): Promise<IncomingMessage> {
     const { host: _, connection: __, ...headers } = incoming.headers
-    if (this.revokedTokens.has(tokenOf(incoming))) headers.authorization = 'Bearer revoked'
+    if (this.revokedTokens.has(bearerToken(incoming))) headers.authorization = 'Bearer revoked'
     return new Promise((resolve, reject) => {
       request(url, { method: incoming.method, headers, agent: this.#agent }, resolve).on('error', reject).end(body)
     })
   }
 
-  #relayWatch(answer: IncomingMessage, response: ServerResponse): void {
-    if (response.destroyed) return void answer.destroy()
+  #relayWatch(upstreamResponse: IncomingMessage, response: ServerResponse): void {
+    if (response.destroyed) return void upstreamResponse.destroy()
+
     this.#watches.add(response)
     response.writeHead(200, { 'content-type': 'application/json' }).flushHeaders()
     response.once('close', () => {
       this.#watches.delete(response)
-      answer.destroy()
+      upstreamResponse.destroy()
     })
-    createInterface(answer)
+
+    createInterface(upstreamResponse)
       .on('line', (line) => {
         if (!this.dropsWatchEvents && !response.writableEnded) response.write(`${line}\n`)
       })
@@ -181,39 +187,39 @@ export class KubernetesProxy implements KubernetesAddress {
   }
 
   #takeFault(verb: Verb): Fault | undefined {
-    const next = this.#faults.find(({ fault, left }) => fault.verb === verb && left > 0)
-    if (next !== undefined) next.left--
-    return next?.fault
+    const queued = this.#faults.find(({ fault, remaining }) => fault.verb === verb && remaining > 0)
+    if (queued !== undefined) queued.remaining--
+    return queued?.fault
   }
 }
 
-const tokenOf = ({ headers }: IncomingMessage): string => headers.authorization?.replace('Bearer ', '') ?? ''
+const bearerToken = ({ headers }: IncomingMessage): string => headers.authorization?.replace('Bearer ', '') ?? ''
 
-function verbOf(method: string | undefined, name: string | undefined, url: URL): Verb {
+function requestVerb(method: string | undefined, name: string | undefined, url: URL): Verb {
   if (method === 'POST') return 'create'
   if (method !== 'GET') return 'update'
   if (url.searchParams.has('watch')) return 'watch'
   return name === undefined ? 'list' : 'get'
 }
 
-async function relay(answer: IncomingMessage, response: ServerResponse): Promise<void> {
-  const { connection: _, ...headers } = answer.headers
-  const body = await buffer(answer)
-  response.writeHead(answer.statusCode ?? 500, headers).end(body)
+async function relay(upstreamResponse: IncomingMessage, response: ServerResponse): Promise<void> {
+  const { connection: _, ...headers } = upstreamResponse.headers
+  const body = await buffer(upstreamResponse)
+  response.writeHead(upstreamResponse.statusCode ?? 500, headers).end(body)
 }
 
-async function expectSuccess(answer: IncomingMessage): Promise<void> {
-  const body = await text(answer)
-  if ((answer.statusCode ?? 500) >= 300) throw new Error(body)
+async function expectSuccess(upstreamResponse: IncomingMessage): Promise<void> {
+  const body = await text(upstreamResponse)
+  if ((upstreamResponse.statusCode ?? 500) >= 300) throw new Error(body)
 }
 
-function statusOf({ code, reason = '', message = `refused with ${code}` }: ErrorStatus): object {
+function toStatusObject({ code, reason = '', message = `refused with ${code}` }: ErrorStatus): object {
   return { kind: 'Status', apiVersion: 'v1', status: 'Failure', code, reason, message }
 }
 
 function refuse(response: ServerResponse, refusal: ErrorStatus): void {
   if (refusal.retryAfterSeconds !== undefined) response.setHeader('retry-after', refusal.retryAfterSeconds)
-  sendJson(response, refusal.code, statusOf(refusal))
+  sendJson(response, refusal.code, toStatusObject(refusal))
 }
 
 function sendJson(response: ServerResponse, code: number, body: object): void {

@@ -1,4 +1,5 @@
-// A real kube-apiserver with RBAC, on its own etcd. A start costs seconds, so tests share one and take a namespace each.
+// A real kube-apiserver with RBAC, on its own etcd. It takes seconds to start, so tests share one server, and each
+// creates its own namespace.
 import { execFileSync } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -13,7 +14,7 @@ import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
 import { realSleep } from './waiting.js'
 
-/** An API server or its proxy, as a client needs to know it. */
+/** The connection details of an API server or its proxy. */
 export interface KubernetesAddress {
   readonly url: string
   readonly port: number
@@ -36,13 +37,13 @@ export class KubernetesServer implements KubernetesAddress {
   readonly #folder = createServerFolder('kubernetes')
   readonly #agent = new Agent({ keepAlive: true, ca: this.ca })
   readonly #process: ServerProcess
-  #namespaces = 0
+  #namespaceCount = 0
 
   private constructor(program: string, port: number, etcd: EtcdServer) {
     this.port = port
     this.url = `https://127.0.0.1:${port}`
     this.#etcd = etcd
-    this.#process = new ServerProcess({ program, args: this.#arguments(), folder: this.#folder })
+    this.#process = new ServerProcess({ program, args: this.#buildArgs(), folder: this.#folder })
   }
 
   static async start(): Promise<KubernetesServer> {
@@ -52,31 +53,32 @@ export class KubernetesServer implements KubernetesAddress {
     return server
   }
 
-  /** Creates a namespace with a service account that has the Role of the docs. */
-  namespace(name = `test-${++this.#namespaces}`): Promise<KubernetesNamespace> {
+  /** Creates a namespace with a service account that has the documented Role. */
+  namespace(name = `test-${++this.#namespaceCount}`): Promise<KubernetesNamespace> {
     return KubernetesNamespace.create(this, name)
   }
 
-  /** Returns the parsed response. Rejects with the status as `code` if the server refuses. */
-  ask<Answer>(
+  /** Sends an API request and returns the parsed response. If it fails, the error's `code` is the HTTP status. */
+  ask<Result>(
     method: string,
     path: string,
     { body, token = this.adminToken }: ApiRequestOptions = {},
-  ): Promise<Answer> {
+  ): Promise<Result> {
     const isYaml = typeof body === 'string'
     const headers = { authorization: `Bearer ${token}`, 'content-type': `application/${isYaml ? 'yaml' : 'json'}` }
+
     return new Promise((resolve, reject) => {
-      const sent = request(this.url + path, { method, headers, agent: this.#agent })
-      sent.on('response', (response) => {
+      const outgoing = request(this.url + path, { method, headers, agent: this.#agent })
+      outgoing.on('response', (response) => {
         const { statusCode: code = 0, headers } = response
-        const parse = (answer: string) => {
-          if (code >= 300) throw Object.assign(new Error(`${method} ${path}: ${answer}`), { code })
-          return headers['content-type'] === 'application/json' ? JSON.parse(answer) : answer
+        const parse = (responseBody: string) => {
+          if (code >= 300) throw Object.assign(new Error(`${method} ${path}: ${responseBody}`), { code })
+          return headers['content-type'] === 'application/json' ? JSON.parse(responseBody) : responseBody
         }
         text(response).then(parse).then(resolve, reject)
       })
-      sent.on('error', reject)
-      sent.end(isYaml ? body : JSON.stringify(body))
+      outgoing.on('error', reject)
+      outgoing.end(isYaml ? body : JSON.stringify(body))
     })
   }
 
@@ -89,13 +91,15 @@ export class KubernetesServer implements KubernetesAddress {
   #isReady(): Promise<boolean> {
     return this.ask('GET', '/readyz').then(
       () => true,
-      () => realSleep(200).then(() => false), // Each check runs dozens of health checks in the server.
+      // Poll slowly, because each request runs dozens of health checks in the server.
+      () => realSleep(200).then(() => false),
     )
   }
 
-  #arguments(): string[] {
-    const key = this.#write('key.pem', this.certificate.key)
-    const cert = this.#write('cert.pem', this.ca)
+  #buildArgs(): string[] {
+    const key = this.#writeFile('key.pem', this.certificate.key)
+    const cert = this.#writeFile('cert.pem', this.ca)
+
     const flags = {
       'etcd-servers': this.#etcd.url,
       'bind-address': '127.0.0.1',
@@ -105,7 +109,7 @@ export class KubernetesServer implements KubernetesAddress {
       'service-cluster-ip-range': '127.1.0.0/24',
       'tls-cert-file': cert,
       'tls-private-key-file': key,
-      'token-auth-file': this.#write('tokens.csv', `${this.adminToken},admin,1,system:masters\n`),
+      'token-auth-file': this.#writeFile('tokens.csv', `${this.adminToken},admin,1,system:masters\n`),
       'authorization-mode': 'RBAC',
       'service-account-key-file': cert,
       'service-account-signing-key-file': key,
@@ -115,21 +119,23 @@ export class KubernetesServer implements KubernetesAddress {
     return Object.entries(flags).map(([name, value]) => `--${name}=${value}`)
   }
 
-  #write(name: string, content: string): string {
+  #writeFile(name: string, content: string): string {
     const path = join(this.#folder, name)
     writeFileSync(path, content)
     return path
   }
 }
 
-/** Creates a certificate for 127.0.0.1 and ::1. */
+/** Creates a self-signed certificate for 127.0.0.1 and ::1. */
 export function selfSigned(): Certificate {
   const folder = createServerFolder('tls')
-  const [key, cert] = [join(folder, 'key.pem'), join(folder, 'cert.pem')]
+  const key = join(folder, 'key.pem')
+  const cert = join(folder, 'cert.pem')
+
   try {
-    const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-keyout', key]
-    const names = ['-subj', '/CN=127.0.0.1', '-addext', 'subjectAltName=IP:127.0.0.1,IP:::1']
-    execFileSync(programPath('openssl'), ['req', '-x509', '-days', '2', ...newKey, ...names, '-out', cert], {
+    const newKeyArgs = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-keyout', key]
+    const subjectArgs = ['-subj', '/CN=127.0.0.1', '-addext', 'subjectAltName=IP:127.0.0.1,IP:::1']
+    execFileSync(programPath('openssl'), ['req', '-x509', '-days', '2', ...newKeyArgs, ...subjectArgs, '-out', cert], {
       stdio: 'ignore',
     })
     return { key: readFileSync(key, 'utf8'), cert: readFileSync(cert, 'utf8') }

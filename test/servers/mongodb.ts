@@ -9,13 +9,16 @@ import { ServerProcess } from './server-process.js'
 import { waitUntil } from './waiting.js'
 
 const HOST = '127.0.0.1'
-const COMMON = [
+const COMMON_ARGS = [
   ...['--bind_ip', HOST, '--nounixsocket', '--quiet'],
-  ...['enableTestCommands=1', 'diagnosticDataCollectionEnabled=false'].flatMap((one) => ['--setParameter', one]),
+  ...['enableTestCommands=1', 'diagnosticDataCollectionEnabled=false'].flatMap((parameter) => [
+    '--setParameter',
+    parameter,
+  ]),
 ]
 
 export interface MongodbServerOptions {
-  /** Further arguments of the server. */
+  /** Additional command-line arguments. */
   readonly args?: readonly string[]
 }
 
@@ -34,10 +37,10 @@ export class MongodbServer {
     const { folder } = this
     this.port = port
     mkdirSync(join(folder, 'data'))
-    const storage = isRouter ? [] : ['--dbpath', join(folder, 'data'), '--wiredTigerCacheSizeGB', '0.25']
+    const storageArgs = isRouter ? [] : ['--dbpath', join(folder, 'data'), '--wiredTigerCacheSizeGB', '0.25']
     this.#process = new ServerProcess({
       program: programPath(isRouter ? 'mongos' : 'mongod'),
-      args: [...COMMON, '--port', String(port), ...storage, ...args],
+      args: [...COMMON_ARGS, '--port', String(port), ...storageArgs, ...args],
       folder,
     })
   }
@@ -59,8 +62,11 @@ export class MongodbServer {
     members: readonly Document[] = [{}, {}, {}],
     { args = [], electionTimeoutMs = 10_000, name = 'rs', ...options }: ReplicaSetOptions = {},
   ): Promise<MongodbServer[]> {
-    const own = ['--replSet', name, '--oplogSize', '64', ...args]
-    const servers = await Promise.all(members.map(() => MongodbServer.startStandalone({ ...options, args: own })))
+    const memberArgs = ['--replSet', name, '--oplogSize', '64', ...args]
+    const servers = await Promise.all(
+      members.map(() => MongodbServer.startStandalone({ ...options, args: memberArgs })),
+    )
+
     const [first] = servers as [MongodbServer]
     await first.adminCommand({
       replSetInitiate: {
@@ -69,13 +75,15 @@ export class MongodbServer {
         settings: { electionTimeoutMillis: electionTimeoutMs, heartbeatIntervalMillis: 500 },
       },
     })
+
     const isUp = ({ isWritablePrimary, secondary, arbiterOnly }: Document) =>
       isWritablePrimary || secondary || arbiterOnly
     for (const server of servers)
       await waitUntil('a member', async () => isUp(await server.adminCommand({ hello: 1 })), 60_000)
-    // Without this request, the first election starts only after the election timeout.
-    const hasPrimary = async () => (await first.adminCommand({ hello: 1 })).primary
-    await waitUntil('an election', async () => (await hasPrimary()) ?? first.stepUp(), 60_000)
+
+    // Without `stepUp`, the first election starts only after the election timeout.
+    const readPrimaryHost = async () => (await first.adminCommand({ hello: 1 })).primary
+    await waitUntil('an election', async () => (await readPrimaryHost()) ?? first.stepUp(), 60_000)
     await waitForPrimary(servers)
     return servers
   }
@@ -102,7 +110,7 @@ export class MongodbServer {
     return new MongoClient(this.url, options)
   }
 
-  /** Runs a command on a connection of its own. */
+  /** Runs a command on a new connection. */
   async adminCommand(command: Document): Promise<Document> {
     const client = this.client({ serverSelectionTimeoutMS: 10_000, minHeartbeatFrequencyMS: 50 })
     try {
@@ -139,7 +147,7 @@ export class MongodbServer {
     this.#process.unref()
   }
 
-  /** Ends it as a power failure does. */
+  /** Kills the server, as a power failure does. */
   kill(): Promise<void> {
     return this.#process.kill()
   }
@@ -155,18 +163,18 @@ export const replicaSetUrl = (servers: readonly MongodbServer[]): string =>
 
 /** Waits until one of the running members accepts writes. */
 export function waitForPrimary(servers: readonly MongodbServer[]): Promise<MongodbServer> {
-  const find = async () => {
+  const findPrimary = async () => {
     for (const server of servers.filter(({ isRunning }) => isRunning)) {
       if ((await server.adminCommand({ hello: 1 }).catch(() => undefined))?.isWritablePrimary) return server
     }
     return undefined
   }
-  return waitUntil('a primary', find, 90_000)
+  return waitUntil('a primary', findPrimary, 90_000)
 }
 
-/** Makes one of the candidates the primary, without the wait for an election timeout. */
+/** Makes one of the candidates the primary, without waiting for an election timeout. */
 export async function electPrimary(candidates: readonly MongodbServer[]): Promise<void> {
-  let turn = 0
-  await waitUntil('an election', () => candidates[turn++ % candidates.length]?.stepUp(), 90_000)
+  let attempt = 0
+  await waitUntil('an election', () => candidates[attempt++ % candidates.length]?.stepUp(), 90_000)
   await waitForPrimary(candidates)
 }

@@ -1,4 +1,4 @@
-// A cluster with two primaries: Galera on MariaDB, and a multi-primary group on MySQL.
+// A multi-primary cluster of two nodes, which uses Galera on MariaDB and Group Replication on MySQL.
 import { existsSync } from 'node:fs'
 import type { RowDataPacket } from 'mysql2/promise'
 import { isMysql, MysqlServer } from './mysql.js'
@@ -11,24 +11,28 @@ const HOST = '127.0.0.1'
 const GALERA_PATHS = ['/usr/lib/galera/libgalera_smm.so', '/usr/lib64/galera-4/libgalera_smm.so']
 const galeraPath = GALERA_PATHS.find((path) => existsSync(path))
 
-/** False for a MariaDB without Galera, such as that of Homebrew. */
+/** False for a MariaDB without Galera, such as Homebrew's. */
 export const canStartCluster: boolean = isMysql || galeraPath !== undefined || Boolean(process.env.CI)
 
-async function rowsOf(node: MysqlServer, sql: string): Promise<RowDataPacket[]> {
+async function queryRows(node: MysqlServer, sql: string): Promise<RowDataPacket[]> {
   const pool = node.pool({ database: 'mysql', multipleStatements: true })
   return (await pool.query<RowDataPacket[]>(sql).finally(() => pool.end()))[0]
 }
 
 async function startGalera(nodes: MysqlServer[]): Promise<void> {
   requires('rsync')
-  let first = ''
+
+  // The first node gets an empty cluster address, so it bootstraps the cluster. The second joins it.
+  let firstAddress = ''
   for (const name of ['one', 'two']) {
-    const [port, address, transfer] = [await freePort(), `${HOST}:${await freePort()}`, `${HOST}:${await freePort()}`]
+    const port = await freePort()
+    const address = `${HOST}:${await freePort()}`
+    const istAddress = `${HOST}:${await freePort()}` // for incremental state transfers
     const settings = {
       on: 'ON',
       provider: galeraPath ?? GALERA_PATHS[0],
-      provider_options: `gmcast.listen_addr=tcp://${address};ist.recv_addr=${transfer};ist.recv_bind=${HOST};gcache.size=32M`,
-      cluster_address: `gcomm://${first}`,
+      provider_options: `gmcast.listen_addr=tcp://${address};ist.recv_addr=${istAddress};ist.recv_bind=${HOST};gcache.size=32M`,
+      cluster_address: `gcomm://${firstAddress}`,
       node_name: name,
       node_address: address,
       node_incoming_address: `${HOST}:${port}`,
@@ -36,19 +40,22 @@ async function startGalera(nodes: MysqlServer[]): Promise<void> {
       sst_receive_address: `${HOST}:${await freePort()}`,
     }
     const args = Object.entries(settings).map(([setting, value]) => `--wsrep_${setting}=${value}`)
+
     const node = await MysqlServer.startEmpty(port, { args: [...args, '--binlog-format=ROW'] })
     nodes.push(node)
-    const state = "SHOW STATUS LIKE 'wsrep_local_state_comment'"
-    await waitUntil('the node is synced', async () => (await rowsOf(node, state))[0]?.Value === 'Synced', 60_000)
-    first ||= address
+    const stateSql = "SHOW STATUS LIKE 'wsrep_local_state_comment'"
+    await waitUntil('the node is synced', async () => (await queryRows(node, stateSql))[0]?.Value === 'Synced', 60_000)
+    firstAddress ||= address
   }
 }
 
-async function startGroup(nodes: MysqlServer[]): Promise<void> {
-  const [name, ports] = [crypto.randomUUID(), [await freePort(), await freePort()]]
+async function startGroupReplication(nodes: MysqlServer[]): Promise<void> {
+  const groupName = crypto.randomUUID()
+  const ports = [await freePort(), await freePort()]
+
   for (const [i, port] of ports.entries()) {
     const settings = {
-      group_name: name,
+      group_name: groupName,
       start_on_boot: 'OFF',
       // With this stack, the members talk over the server's own port, which is bound to the loopback address.
       communication_stack: 'MYSQL',
@@ -62,13 +69,15 @@ async function startGroup(nodes: MysqlServer[]): Promise<void> {
       ...['--plugin-load-add=group_replication.so', '--performance-schema=ON', '--replica-parallel-workers=1'],
       ...Object.entries(settings).map(([setting, value]) => `--loose-group_replication_${setting}=${value}`),
     ]
+
     const node = await MysqlServer.startEmpty(port, { args, staysRoot: true })
     nodes.push(node)
-    const bootstrap = (isOn: boolean) => `SET GLOBAL group_replication_bootstrap_group = ${isOn}`
-    await rowsOf(node, `${bootstrap(i === 0)}; START GROUP_REPLICATION USER = 'root'; ${bootstrap(false)}`)
-    const online = `SELECT 1 FROM performance_schema.replication_group_members
+    const setBootstrap = (isOn: boolean) => `SET GLOBAL group_replication_bootstrap_group = ${isOn}`
+    await queryRows(node, `${setBootstrap(i === 0)}; START GROUP_REPLICATION USER = 'root'; ${setBootstrap(false)}`)
+
+    const onlineSql = `SELECT 1 FROM performance_schema.replication_group_members
       WHERE member_id = @@server_uuid AND member_state = 'ONLINE' AND NOT @@read_only`
-    await waitUntil('the member is online', async () => (await rowsOf(node, online)).length > 0, 90_000)
+    await waitUntil('the member is online', async () => (await queryRows(node, onlineSql)).length > 0, 90_000)
   }
 }
 
@@ -81,15 +90,16 @@ export class MysqlCluster {
   }
 
   async start(): Promise<void> {
-    await (isMysql ? startGroup : startGalera)(this.#nodes)
-    await rowsOf(this.nodes[0], 'CREATE DATABASE test')
+    await (isMysql ? startGroupReplication : startGalera)(this.#nodes)
+    await queryRows(this.nodes[0], 'CREATE DATABASE test')
     await this.waitForReplication()
   }
 
-  /** Waits until each node has applied all that has been committed. */
+  /** Waits until each node has applied every committed transaction. */
   async waitForReplication(): Promise<void> {
+    // With this setting, a read blocks until its node has caught up.
     const setting = isMysql ? "group_replication_consistency = 'BEFORE'" : 'wsrep_sync_wait = 1'
-    for (const node of this.nodes) await rowsOf(node, `SET SESSION ${setting}; SELECT COUNT(*) FROM mysql.db`)
+    for (const node of this.nodes) await queryRows(node, `SET SESSION ${setting}; SELECT COUNT(*) FROM mysql.db`)
   }
 
   async stop(): Promise<void> {

@@ -1,4 +1,5 @@
-// Real NATS servers for the tests: one, or three with a replicated JetStream, as children of the test process.
+// Real NATS servers for the tests: standalone, or a cluster of three with a replicated JetStream. They run as children
+// of the test process.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createServerFolder } from './folders.js'
@@ -22,39 +23,42 @@ export class NatsServer {
     this.#process = new ServerProcess({ program: programPath('nats-server'), args, folder: this.folder })
   }
 
-  static async start(more = ''): Promise<NatsServer> {
+  static async start(extraConfig = ''): Promise<NatsServer> {
     const server = new NatsServer(await freePort(), await freePort())
-    server.#configure(more)
+    server.#configure(extraConfig)
     await server.startProcess()
     return server
   }
 
-  /** Three servers that know each other. */
+  /** Starts a cluster of three servers, and waits until it has a JetStream leader and all its routes. */
   static async startCluster(): Promise<NatsServer[]> {
     const servers: NatsServer[] = []
-    const routes: number[] = []
+    const routePorts: number[] = []
     for (let i = 0; i < 3; i++) {
       servers.push(new NatsServer(await freePort(), await freePort()))
-      routes.push(await freePort())
+      routePorts.push(await freePort())
     }
+
     for (const [i, server] of servers.entries()) {
-      const others = routes.map((port) => `nats-route://${HOST}:${port}`).join(', ')
-      server.#configure(`cluster { name: "test", listen: "${HOST}:${routes[i]}", routes: [${others}] }`)
+      const routeUrls = routePorts.map((port) => `nats-route://${HOST}:${port}`).join(', ')
+      server.#configure(`cluster { name: "test", listen: "${HOST}:${routePorts[i]}", routes: [${routeUrls}] }`)
       server.#process.launch()
     }
     for (const server of servers) await server.waitUntilReady()
-    await waitUntil('a leader of JetStream', async () => {
+
+    await waitUntil('a JetStream leader', async () => {
       for (const { httpPort } of servers) {
-        const jsz = await readMonitoringEndpoint(httpPort, 'jsz')
-        if ((jsz?.meta_cluster as { leader?: string } | undefined)?.leader) return true
+        const jetStreamInfo = await readMonitoringEndpoint(httpPort, 'jsz')
+        if ((jetStreamInfo?.meta_cluster as { leader?: string } | undefined)?.leader) return true
       }
       return false
     })
+
     // Two servers that dial each other at once can both drop their route as a duplicate, and redial a second later.
     // Meanwhile both are healthy through the third, but replies from one to the clients of the other are lost.
     await waitUntil('a route between every two servers', async () => {
-      const counts = await Promise.all(servers.map((server) => server.#countPeers()))
-      return counts.every((count) => count === servers.length - 1)
+      const peerCounts = await Promise.all(servers.map((server) => server.#countPeers()))
+      return peerCounts.every((count) => count === servers.length - 1)
     })
     return servers
   }
@@ -79,7 +83,7 @@ export class NatsServer {
     })
   }
 
-  /** It keeps its connections, and answers nothing until `thaw`. */
+  /** Pauses the server until `thaw`. Its connections stay open, but get no response. */
   freeze(): Promise<void> {
     return this.#process.freeze()
   }
@@ -88,12 +92,12 @@ export class NatsServer {
     this.#process.thaw()
   }
 
-  /** Lets this process end while it runs. */
+  /** Lets the test process exit while the server runs. */
   unref(): void {
     this.#process.unref()
   }
 
-  /** Ends it at once; its data stay. */
+  /** Kills the server, and keeps its data. */
   async kill(): Promise<void> {
     await this.#process.kill()
   }
@@ -102,31 +106,31 @@ export class NatsServer {
     await this.#process.stop()
   }
 
-  /** From 2.10 on, there are several routes to each peer. */
+  /** Counts distinct server ids, because NATS 2.10 and later open several routes to each peer. */
   async #countPeers(): Promise<number> {
     const routes = ((await readMonitoringEndpoint(this.httpPort, 'routez'))?.routes ?? []) as { remote_id: string }[]
     return new Set(routes.map((route) => route.remote_id).filter(Boolean)).size
   }
 
-  #configure(more: string): void {
-    const text = `server_name: "n${this.port}"
+  #configure(extraConfig: string): void {
+    const config = `server_name: "n${this.port}"
 listen: "${HOST}:${this.port}"
 http: "${HOST}:${this.httpPort}"
 jetstream { store_dir: "${this.folder}/js" }
-${more}
+${extraConfig}
 `
-    writeFileSync(join(this.folder, 'nats.conf'), text)
+    writeFileSync(join(this.folder, 'nats.conf'), config)
   }
 }
 
-/** What the server says of itself, or nothing yet. */
+/** Returns the JSON of a monitoring endpoint such as `healthz`, or undefined if the server does not respond yet. */
 export async function readMonitoringEndpoint(
   httpPort: number,
   path: string,
 ): Promise<Record<string, unknown> | undefined> {
   try {
-    const answer = await fetch(`http://${HOST}:${httpPort}/${path}`, { signal: AbortSignal.timeout(2_000) })
-    return (await answer.json()) as Record<string, unknown>
+    const response = await fetch(`http://${HOST}:${httpPort}/${path}`, { signal: AbortSignal.timeout(2_000) })
+    return (await response.json()) as Record<string, unknown>
   } catch {
     return undefined
   }

@@ -1,4 +1,5 @@
-// Real PostgreSQL servers for the tests, on free ports: with a standby, behind a proxy, or under a clock that can be set.
+// Real PostgreSQL servers for the tests, on free ports. A server can have a standby, a proxy (PgBouncer or Pgpool-II)
+// or an adjustable clock.
 import { execFile } from 'node:child_process'
 import { appendFileSync, existsSync, readFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -13,15 +14,15 @@ import { waitUntil } from './waiting.js'
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'
-const INITDB = ['-U', 'postgres', '-A', 'trust', '-E', 'UTF8', '--no-sync', '--no-locale']
+const INITDB_ARGS = ['-U', 'postgres', '-A', 'trust', '-E', 'UTF8', '--no-sync', '--no-locale']
 
-/** Whether a standby can be made: some builds come without the program for it. */
+/** Starting a standby needs `pg_basebackup`, which some builds do not include. */
 export const canStartStandby = findProgram('pg_basebackup') !== undefined
 
-/** Copies of a template share its system identifier. So each running server has a template of its own. */
+/** Copies of a template share its system identifier, so each running server uses a different template. */
 const templatesInUse = new Set<number>()
 
-function takeTemplate(): number {
+function takeTemplateNumber(): number {
   let number = 0
   while (templatesInUse.has(number)) number++
   templatesInUse.add(number)
@@ -35,28 +36,29 @@ export interface ServerOptions {
   readonly settings?: readonly string[]
   /** Whether its clock can be set with `setClock`. */
   readonly clock?: boolean
-  /** The primary of which this is to be a standby, under this name. */
+  /** Starts the server as a standby of `primary`, with `name` as its `application_name`. */
   readonly standbyOf?: { readonly primary: PostgresServer; readonly name: string }
 }
 
-/** One server. */
+/** One Postgres server. */
 export class PostgresServer {
   readonly port: number
   readonly folder: string
   readonly #major: number | undefined
   readonly #hasClock: boolean
-  readonly #template = takeTemplate()
+  readonly #templateNumber = takeTemplateNumber()
   readonly #process: ServerProcess
 
-  private constructor(port: number, clock: boolean, major: number | undefined) {
+  private constructor(port: number, hasClock: boolean, major: number | undefined) {
     const user = serverUser()
     const folder = createServerFolder('postgres', user)
     this.port = port
     this.folder = folder
     this.#major = major
-    this.#hasClock = clock
+    this.#hasClock = hasClock
+
     // On macOS, Postgres is reported not to start without a valid locale.
-    const env = { LC_ALL: 'C', ...(clock && initServerClock(folder)) }
+    const env = { LC_ALL: 'C', ...(hasClock && initServerClock(folder)) }
     this.#process = new ServerProcess({
       program: this.programPath('postgres'),
       args: ['-D', join(folder, 'data')],
@@ -72,8 +74,8 @@ export class PostgresServer {
       clock,
       standbyOf === undefined ? major : standbyOf.primary.#major,
     )
-    const data = join(server.folder, 'data')
-    const own = [
+    const dataFolder = join(server.folder, 'data')
+    const baseSettings = [
       `port = ${server.port}`,
       `listen_addresses = '${HOST}'`,
       `unix_socket_directories = '${server.folder}'`,
@@ -84,24 +86,26 @@ export class PostgresServer {
       'hot_standby = on',
       'fsync = off',
     ]
+
     if (standbyOf === undefined) {
-      await fillFromTemplate(data, {
+      await fillFromTemplate(dataFolder, {
         program: server.programPath('postgres'),
-        key: [...INITDB, server.#template],
+        key: [...INITDB_ARGS, server.#templateNumber],
         owner: serverUser(),
-        create: () => server.#runTool('initdb', '-D', data, ...INITDB),
+        create: () => server.#runTool('initdb', '-D', dataFolder, ...INITDB_ARGS),
       })
     } else {
-      const from = `host=${HOST} port=${standbyOf.primary.port} user=postgres application_name=${standbyOf.name}`
-      await server.#runTool('pg_basebackup', '-D', data, '-d', from, '-R', '--no-sync', '-c', 'fast')
-      own.push(`primary_conninfo = '${from}'`, "synchronous_standby_names = ''")
+      const conninfo = `host=${HOST} port=${standbyOf.primary.port} user=postgres application_name=${standbyOf.name}`
+      await server.#runTool('pg_basebackup', '-D', dataFolder, '-d', conninfo, '-R', '--no-sync', '-c', 'fast')
+      baseSettings.push(`primary_conninfo = '${conninfo}'`, "synchronous_standby_names = ''")
     }
-    appendFileSync(join(data, 'postgresql.auto.conf'), `\n${[...own, ...settings].join('\n')}\n`)
+
+    appendFileSync(join(dataFolder, 'postgresql.auto.conf'), `\n${[...baseSettings, ...settings].join('\n')}\n`)
     await server.start()
     return server
   }
 
-  /** Resolves links, because the server's user may be unable to enter the checkout that has them. */
+  /** Resolves symlinks, because the server's user may be unable to enter the checkout that contains them. */
   programPath(name: ProgramName): string {
     if (this.#major === undefined) return realpathSync(programPath(name))
     return join(dirname(programPathForMajor('postgres', this.#major)), name)
@@ -120,20 +124,21 @@ export class PostgresServer {
     await this.#process.start(() => this.#isReady())
   }
 
-  /** Reads the status from the pid file, as pg_ctl does: a test may have made the server refuse all logins. */
+  /** Reads the status from the pid file, as pg_ctl does, because a test may have made the server reject connections. */
   #isReady(): boolean {
     const file = join(this.folder, 'data', 'postmaster.pid')
     const lines = existsSync(file) ? readFileSync(file, 'utf8').split('\n') : []
+    // The first line is the pid, and the eighth is the status.
     return Number(lines[0]) === this.#process.pid && lines[7]?.trim() === 'ready'
   }
 
-  /** Sets the server's clock ahead of the machine's, in seconds; below zero: behind it. */
+  /** Sets the server's clock this many seconds ahead of the machine's, or behind it if negative. */
   setClock(seconds: number): void {
     if (!this.#hasClock) throw new Error('start it with { clock: true }')
     setServerClock(this.folder, seconds)
   }
 
-  /** Runs one statement on a connection of its own. */
+  /** Runs one statement on a new connection. */
   async sql<Row = Record<string, unknown>>(text: string, values?: unknown[]): Promise<Row[]> {
     const client = new pg.Client({ connectionString: this.url })
     client.on('error', () => {})
@@ -172,13 +177,13 @@ export class PostgresServer {
   }
 
   async restart(): Promise<void> {
-    await this.#process.kill('SIGINT')
+    await this.#process.kill('SIGINT') // fast shutdown
     await this.start()
   }
 
   async stop(): Promise<void> {
-    await this.#process.stop('SIGQUIT')
-    templatesInUse.delete(this.#template)
+    await this.#process.stop('SIGQUIT') // immediate shutdown
+    templatesInUse.delete(this.#templateNumber)
   }
 }
 
@@ -203,7 +208,7 @@ export class PgBouncer {
 
   static async start(server: PostgresServer, poolSize = 5): Promise<PgBouncer> {
     const bouncer = new PgBouncer(await freePort())
-    const config = join(bouncer.folder, 'pgbouncer.ini')
+    const configFile = join(bouncer.folder, 'pgbouncer.ini')
     const lines = [
       '[databases]',
       `postgres = host=${HOST} port=${server.port} user=postgres`,
@@ -216,8 +221,9 @@ export class PgBouncer {
       'max_client_conn = 500',
       'unix_socket_dir =',
     ]
-    writeFileSync(config, `${lines.join('\n')}\n`)
-    await bouncer.#process.start(() => isLetIn(bouncer.url))
+    writeFileSync(configFile, `${lines.join('\n')}\n`)
+
+    await bouncer.#process.start(() => canConnect(bouncer.url))
     return bouncer
   }
 
@@ -231,8 +237,8 @@ export class PgBouncer {
 }
 
 /**
- * Pgpool-II before a primary and its standby: a SELECT that seems read-only is sent to the standby, or answered
- * from its cache.
+ * Pgpool-II in front of a primary and its standby. It sends a SELECT that seems read-only to the standby, or answers it
+ * from its query cache.
  */
 export class PgpoolII {
   readonly port: number
@@ -254,7 +260,7 @@ export class PgpoolII {
 
   static async start(primary: PostgresServer, standby: PostgresServer): Promise<PgpoolII> {
     const pgpool = new PgpoolII(await freePort())
-    const config = join(pgpool.folder, 'pgpool.conf')
+    const configFile = join(pgpool.folder, 'pgpool.conf')
     const settings = {
       backend_clustering_mode: 'streaming_replication',
       listen_addresses: HOST,
@@ -279,12 +285,13 @@ export class PgpoolII {
       memqcache_oiddir: pgpool.folder,
     }
     writeFileSync(
-      config,
+      configFile,
       Object.entries(settings)
         .map(([name, value]) => `${name} = '${value}'\n`)
         .join(''),
     )
-    await pgpool.#process.start(() => isLetIn(pgpool.url))
+
+    await pgpool.#process.start(() => canConnect(pgpool.url))
     return pgpool
   }
 
@@ -297,8 +304,7 @@ export class PgpoolII {
   }
 }
 
-/** Whether a connection can be opened. */
-async function isLetIn(url: string): Promise<boolean> {
+async function canConnect(url: string): Promise<boolean> {
   const client = new pg.Client({ connectionString: url })
   client.on('error', () => {})
   return client.connect().then(

@@ -4,15 +4,15 @@ import { existsSync, readdirSync, realpathSync, statSync } from 'node:fs'
 import { basename, delimiter, dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
-/** Where a program is found, and which packages bring it. */
+/** Where a program is found, and which packages provide it. */
 export interface Program {
-  /** The package of Debian and Ubuntu. */
+  /** The Debian and Ubuntu package. */
   readonly apt?: string
-  /** The package of conda-forge. */
+  /** The conda-forge package. */
   readonly conda?: string
-  /** The major version that the program must have. It always comes from conda-forge, into a folder of its own. */
+  /** The major version that the program must have. It is always installed from conda-forge, into its own folder. */
   readonly major?: number
-  /** The formula of Homebrew. */
+  /** The Homebrew formula. */
   readonly brew?: string
   /** An environment variable that holds the program's path or folder. If it is set, no other place is searched. */
   readonly variable?: string
@@ -20,7 +20,7 @@ export interface Program {
   readonly beside?: string
   /** The file's name, if it differs from the name in the table. */
   readonly file?: string
-  /** Whether only the Linux version of the program will do. */
+  /** Whether only the Linux version of the program is usable. */
   readonly linuxOnly?: boolean
 }
 
@@ -78,7 +78,10 @@ const TABLE = {
 
 export type ProgramName = keyof typeof TABLE
 
-/** The programs that `npm test -- --full` installs if they are missing. For `faketime`, the file is the library to preload. */
+/**
+ * The programs that `npm test -- --full` installs if they are missing. For `faketime`, the file is the library to
+ * preload.
+ */
 export const PROGRAMS: Readonly<Record<ProgramName, Program>> = TABLE
 
 /** The programs of the tests that `npm test` runs by default. It installs no others. */
@@ -98,17 +101,17 @@ export const ESSENTIAL_PROGRAMS: readonly ProgramName[] = [
   'ps',
 ]
 
-/** The ignored folder into which `npm test` installs packages of conda-forge. */
+/** The git-ignored folder into which `npm test` installs conda-forge packages. */
 export const CONDA_FOLDER: string = fileURLToPath(new URL('../../.cache/conda', import.meta.url))
 
-/** Root runs Postgres as the user `nobody`, who cannot enter a checkout in root's home. So root installs it elsewhere. */
+/** Root installs elsewhere, because it runs Postgres as `nobody`, a user that cannot enter root's home. */
 const VERSIONS_FOLDER = process.getuid?.() === 0 ? '/var/cache/holdfast-tests' : join(CONDA_FOLDER, '../versions')
 
 /** The folder into which one version of a package is installed. */
 export const versionFolder = (name: string, version: number | string): string =>
   join(VERSIONS_FOLDER, `${name}-${version}`)
 
-/** What a test can need of the machine, besides programs. */
+/** The requirements that a test can have besides programs. */
 const CONDITIONS = {
   root: (): boolean => process.getuid?.() === 0,
   linux: (): boolean => process.platform === 'linux',
@@ -122,13 +125,17 @@ export function findProgram(name: ProgramName): string | undefined {
   const { variable, beside, conda = name, major, file = name, linuxOnly = false } = PROGRAMS[name]
   if (process.env.HOLDFAST_TEST_WITHOUT?.split(',').includes(name)) return undefined
   if (linuxOnly && process.platform !== 'linux') return undefined
+
   if (major !== undefined) return [join(versionFolder(conda, major), 'bin', file)].find(isFile)
-  const chosen = variable === undefined ? undefined : process.env[variable]
-  if (chosen) return [chosen, join(chosen, file)].find(isFile)
+
+  const configuredPath = variable === undefined ? undefined : process.env[variable]
+  if (configuredPath) return [configuredPath, join(configuredPath, file)].find(isFile)
+
   if (beside !== undefined) {
-    const other = findProgram(beside as ProgramName)
-    return other === undefined ? undefined : [join(dirname(realpathSync(other)), file)].find(isFile)
+    const siblingPath = findProgram(beside as ProgramName)
+    return siblingPath === undefined ? undefined : [join(dirname(realpathSync(siblingPath)), file)].find(isFile)
   }
+
   for (const folder of searchedFolders()) {
     const path = join(folder, file)
     if (isFile(path) && !(name === 'mysqld' && isMariadb(path))) return path
@@ -136,10 +143,10 @@ export function findProgram(name: ProgramName): string | undefined {
   return undefined
 }
 
-/** Returns a program's path. A missing program has the effect that `requires` describes. */
+/** Returns a program's path. If the program is missing, it throws the same error as `requires`. */
 export function programPath(name: ProgramName): string {
   const path = findProgram(name)
-  if (path === undefined) throw missing(name)
+  if (path === undefined) throw missingRequirementError(name)
   return path
 }
 
@@ -153,17 +160,17 @@ export function programPathForMajor(file: ProgramName, major: number): string {
 
 /** Returns the version that a program prints, such as "18.1". */
 export function readProgramVersion(path: string): string | undefined {
-  const printed = spawnSync(path, ['--version'], { encoding: 'utf8' }).stdout ?? ''
-  return /\d+(\.\d+)+/.exec(printed.replace(/^\/\S+/, ''))?.[0] // MySQL first prints its own path.
+  const output = spawnSync(path, ['--version'], { encoding: 'utf8' }).stdout ?? ''
+  return /\d+(\.\d+)+/.exec(output.replace(/^\/\S+/, ''))?.[0] // MySQL first prints its own path.
 }
 
 /**
- * Throws if the machine lacks a requirement. Call it in a test, in a hook or at the top of a file.
+ * Throws if a requirement is missing. Call it in a test, in a hook or at the top of a file.
  * The test runner turns that error into a skip of the test, suite or file. With CI set, the error stays a failure.
  */
 export function requires(...requirements: Requirement[]): void {
   for (const name of requirements) {
-    if (isProgram(name) ? findProgram(name) === undefined : !CONDITIONS[name]()) throw missing(name)
+    if (isProgram(name) ? findProgram(name) === undefined : !CONDITIONS[name]()) throw missingRequirementError(name)
   }
 }
 
@@ -176,11 +183,11 @@ export function parseMissingRequirement(message: string): Requirement | undefine
   return /this machine lacks "([\w/+.-]+)"/.exec(message)?.[1] as Requirement | undefined
 }
 
-function missing(name: Requirement): Error {
+function missingRequirementError(name: Requirement): Error {
   return new Error(`this machine lacks "${name}"; "npm test -- programs" installs what it can`)
 }
 
-/** The folder of conda-forge comes last, so that its programs never hide those of the machine. */
+/** The conda-forge folder comes last, so that its programs never hide those of the machine. */
 function* searchedFolders(): Generator<string> {
   yield* (process.env.PATH ?? '').split(delimiter).filter(Boolean)
   const bindir = spawnSync('pg_config', ['--bindir'], { encoding: 'utf8' }).stdout?.trim()

@@ -13,12 +13,12 @@ export interface ProcessInfo {
 
 const IS_LINUX = process.platform === 'linux'
 
-/** Returns the state of each thread of a process, and none if the process is gone. macOS has one state for all. */
+/** Returns the state of each thread of a process, and none if the process is gone. macOS reports only one state. */
 export function readThreadStates(pid: number): string[] {
   return ps(...(IS_LINUX ? ['-L'] : []), '-o', 'stat=', '-p', String(pid)).map((line) => line.charAt(0))
 }
 
-/** Whether a process runs, stopped or not. A zombie does not. */
+/** A stopped process counts as alive, but a zombie does not. */
 export function isProcessAlive(pid: number): boolean {
   return !hasEnded(readThreadStates(pid)[0] ?? 'X')
 }
@@ -29,6 +29,7 @@ export function findProcessesWithEnv(variable: string): ProcessInfo[] {
     .filter((line) => `${line} `.includes(` ${variable} `))
     .map((line) => Number.parseInt(line, 10))
   if (pids.length === 0) return []
+
   // The first listing does not show where a command ends and its environment begins.
   const columns = ['pid=', 'ppid=', 'pgid=', 'stat=', 'command='].flatMap((column) => ['-o', column])
   return ps('-ww', ...columns, '-p', pids.join(','))
@@ -40,13 +41,14 @@ export function findProcessesWithEnv(variable: string): ProcessInfo[] {
 }
 
 /** Returns the pids of a process's children, except zombies. */
-export function findChildPids(parent: number): number[] {
+export function findChildPids(parentPid: number): number[] {
   return ps('-A', '-o', 'pid=', '-o', 'ppid=', '-o', 'stat=')
     .map((line) => line.split(/ +/))
-    .filter(([, ppid, state = 'X']) => Number(ppid) === parent && !hasEnded(state.charAt(0)))
+    .filter(([, ppid, state = 'X']) => Number(ppid) === parentPid && !hasEnded(state.charAt(0)))
     .map(([pid]) => Number(pid))
 }
 
+/** Z is a zombie, and X is a dead process. */
 const hasEnded = (state: string): boolean => state === 'Z' || state === 'X'
 
 /** Returns the lines that `ps` prints. Its exit code is 1 if no process matches, which is no error here. */

@@ -1,4 +1,4 @@
-// A primary and a replica behind one address, as a provider's primary endpoint or HAProxy offers them.
+// A primary and a replica behind one address, like a provider's primary endpoint or HAProxy.
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
 import { hasReplicationInfo, RedisServer, redisCli } from './redis.js'
 import { waitUntil } from './waiting.js'
@@ -15,7 +15,7 @@ export class RedisPrimaryEndpoint {
 
   static async start(): Promise<RedisPrimaryEndpoint> {
     const primary = await RedisServer.start()
-    return RedisPrimaryEndpoint.#before([primary, await RedisServer.startReplicaOf(primary)])
+    return RedisPrimaryEndpoint.#startProxy([primary, await RedisServer.startReplicaOf(primary)])
   }
 
   /** A Cluster of one shard. Its replica rejects commands with MOVED, and not with READONLY. */
@@ -24,24 +24,30 @@ export class RedisPrimaryEndpoint {
       RedisServer.startSingleNodeCluster(),
       RedisServer.start('--cluster-enabled', 'yes'),
     ])
-    const id = await redisCli(primary.port, 'cluster', 'myid')
+    const primaryId = await redisCli(primary.port, 'cluster', 'myid')
+
     // With equal epochs, the primary may raise its own later, and then ties with the replica that takes over.
     await redisCli(primary.port, 'cluster', 'bumpepoch')
     await redisCli(primary.port, 'cluster', 'meet', '127.0.0.1', String(replica.port))
-    await waitUntil('the nodes meet', async () => (await redisCli(replica.port, 'cluster', 'replicate', id)) === 'OK')
-    await waitUntil('the data of the replica', () => hasReplicationInfo(replica, 'master_link_status:up'))
     await waitUntil(
-      'the role of the replica',
-      async () => (await redisCli(primary.port, 'cluster', 'replicas', id)) !== '',
+      'the nodes meet',
+      async () => (await redisCli(replica.port, 'cluster', 'replicate', primaryId)) === 'OK',
+    )
+
+    await waitUntil('the replica has synced', () => hasReplicationInfo(replica, 'master_link_status:up'))
+    await waitUntil(
+      'the primary lists its replica',
+      async () => (await redisCli(primary.port, 'cluster', 'replicas', primaryId)) !== '',
     )
     // A replica takes over only the slots that it has heard of.
-    await waitUntil('the slots', async () =>
+    await waitUntil('the replica knows all slots', async () =>
       (await redisCli(replica.port, 'cluster', 'info')).includes('assigned:16384'),
     )
-    return RedisPrimaryEndpoint.#before([primary, replica])
+    return RedisPrimaryEndpoint.#startProxy([primary, replica])
   }
 
-  static async #before(servers: [RedisServer, RedisServer]): Promise<RedisPrimaryEndpoint> {
+  static async #startProxy(servers: [RedisServer, RedisServer]): Promise<RedisPrimaryEndpoint> {
+    // A getter, so that new connections follow `failOver`.
     const target = {
       get port() {
         return servers[0].port
@@ -63,12 +69,13 @@ export class RedisPrimaryEndpoint {
     const [primary, replica] = this.#servers
     const isClustered = (await redisCli(primary.port, 'info', 'cluster')).includes('cluster_enabled:1')
     await (isClustered ? redisCli(replica.port, 'cluster', 'failover', 'takeover') : redisCli(primary.port, 'failover'))
+
     await waitUntil('the new primary', () => hasReplicationInfo(replica, 'role:master'))
     await waitUntil('the new replica', () => hasReplicationInfo(primary, 'master_link_status:up'))
     this.#servers.reverse()
   }
 
-  /** The open connections deliver nothing any more, and are not closed. New connections work. */
+  /** Makes the open connections half-open, so that they deliver nothing but do not close. New connections work. */
   silence(): void {
     this.proxy.halfOpen('server')
   }

@@ -1,5 +1,5 @@
 // Real Redis servers for the tests, on free ports, as child processes: one server, a primary with a replica and three
-// sentinels, or a Cluster of three masters.
+// sentinels, or a Cluster of three primaries.
 import { execFile } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -13,23 +13,23 @@ import { waitUntil } from './waiting.js'
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'
-/** How long a server may be silent outside `failOverTo`. A busy machine must not cause a failover. */
-const SILENCE_MS = 600_000
+/** How long a server may be unresponsive outside `failOverTo`. A busy machine must not cause a failover. */
+const MAX_UNRESPONSIVE_MS = 600_000
 /** An election with split votes is repeated only after about ten seconds. */
-const FAILOVER_MS = 120_000
+const FAILOVER_TIMEOUT_MS = 120_000
 /** The time limit for a test that calls `failOverTo`. */
-export const FAILOVER_TEST_TIMEOUT_MS = 2 * FAILOVER_MS
+export const FAILOVER_TEST_TIMEOUT_MS = 2 * FAILOVER_TIMEOUT_MS
 
 /**
- * Runs a command on a server and gives its answer as text, as `redis-cli` does: an error as its message, a list line by
- * line. It does so in this process, since starting a program for each command would stall the clients under test.
+ * Runs a command and returns its response as text, as `redis-cli` does: the message of an error, and one line for each
+ * item of a list. It uses a client in this process, since spawning a program each time would stall the tested clients.
  */
 export async function redisCli(
-  at: number | { port: number; db: number; password?: string },
+  target: number | { port: number; db: number; password?: string },
   ...[command = '', ...args]: string[]
 ): Promise<string> {
   const client = new Redis({
-    ...(typeof at === 'number' ? { port: at } : at),
+    ...(typeof target === 'number' ? { port: target } : target),
     host: HOST,
     lazyConnect: true,
     enableReadyCheck: false,
@@ -38,9 +38,10 @@ export async function redisCli(
     commandTimeout: 10_000,
   })
   client.on('error', () => {})
+
   try {
     await client.connect()
-    return textOf(await client.call(command, ...args)).trim()
+    return formatResponse(await client.call(command, ...args)).trim()
   } catch (error) {
     if (error instanceof Error && error.name === 'ReplyError') return error.message
     throw error
@@ -49,10 +50,13 @@ export async function redisCli(
   }
 }
 
-const textOf = (answer: unknown): string =>
-  Array.isArray(answer) ? answer.map(textOf).join('\n') : String(answer ?? '')
+const formatResponse = (response: unknown): string =>
+  Array.isArray(response) ? response.map(formatResponse).join('\n') : String(response ?? '')
 
-/** For polls of a server that starts or changes its role. Sentinel kills all connections of such a server. */
+/**
+ * Like `redisCli`, but returns '' if the connection fails. Use it to poll a server that is starting or changing its
+ * role, since Sentinel kills all connections of a server whose role it changes.
+ */
 export const tryRedisCli = (port: number, ...command: string[]) => redisCli(port, ...command).catch(() => '')
 
 export const hasReplicationInfo = async ({ port }: { port: number }, text: string) =>
@@ -62,17 +66,17 @@ export const hasReplicationInfo = async ({ port }: { port: number }, text: strin
 export const isRedis6 = async () =>
   !usesValkey && (await run(programPath('redis-server'), ['--version'])).stdout.includes(' v=6.')
 
-const promotionOf = ({ port }: RedisServer) =>
-  waitUntil('the promotion', async () => (await tryRedisCli(port, 'role')).startsWith('master'), FAILOVER_MS)
+const waitForPromotion = ({ port }: RedisServer) =>
+  waitUntil('the promotion', async () => (await tryRedisCli(port, 'role')).startsWith('master'), FAILOVER_TIMEOUT_MS)
 
 let usesValkey = false
 
-/** Makes every server that this test file starts from now on a Valkey. */
+/** Makes this test file start Valkey instead of Redis from now on. */
 export function useValkey(): void {
   usesValkey = true
 }
 
-/** One process of Redis. */
+/** One Redis process. */
 export class RedisServer {
   readonly port: number
   readonly folder: string
@@ -86,20 +90,22 @@ export class RedisServer {
   ) {
     this.port = port
     this.folder = folder
-    const common = ['--port', String(port), '--bind', HOST, '--dir', folder]
-    const unsaved = ['--save', '', '--appendonly', 'no', '--repl-diskless-sync-delay', '0']
-    const all = program === 'redis-sentinel' ? args : [...common, ...unsaved, ...args]
-    const asSentinel = usesValkey && program === 'redis-sentinel' ? ['--sentinel'] : []
+    const commonArgs = ['--port', String(port), '--bind', HOST, '--dir', folder]
+    const noPersistenceArgs = ['--save', '', '--appendonly', 'no', '--repl-diskless-sync-delay', '0']
+    const redisArgs = program === 'redis-sentinel' ? args : [...commonArgs, ...noPersistenceArgs, ...args]
+    const valkeyArgs = usesValkey && program === 'redis-sentinel' ? ['--sentinel'] : []
     const path = programPath(usesValkey ? 'valkey-server' : program)
-    this.#process = new ServerProcess({ program: path, args: [...all, ...asSentinel], folder })
+    this.#process = new ServerProcess({ program: path, args: [...redisArgs, ...valkeyArgs], folder })
   }
 
   /** A sentinel with these lines in its configuration. */
   static async startSentinel(...lines: string[]): Promise<RedisServer> {
-    const [port, folder] = [await freePort(), createServerFolder('sentinel')]
-    const config = join(folder, 'sentinel.conf')
-    writeFileSync(config, [`port ${port}`, `bind ${HOST}`, `dir ${folder}`, ...lines, ''].join('\n'))
-    const sentinel = new RedisServer(port, [config], 'redis-sentinel', folder)
+    const port = await freePort()
+    const folder = createServerFolder('sentinel')
+    const configFile = join(folder, 'sentinel.conf')
+    writeFileSync(configFile, [`port ${port}`, `bind ${HOST}`, `dir ${folder}`, ...lines, ''].join('\n'))
+
+    const sentinel = new RedisServer(port, [configFile], 'redis-sentinel', folder)
     await sentinel.start()
     return sentinel
   }
@@ -110,36 +116,44 @@ export class RedisServer {
     return server
   }
 
-  /** A replica that has the primary's data. Before that, Redis accepts a FAILOVER, and then aborts it. */
+  /** Starts a replica and waits until it has synced. Before that, Redis would accept a FAILOVER and then abort it. */
   static async startReplicaOf(primary: { port: number }): Promise<RedisServer> {
     const replica = await RedisServer.start('--replicaof', HOST, String(primary.port))
-    await waitUntil('the data of the replica', () => hasReplicationInfo(replica, 'master_link_status:up'))
-    await waitUntil('the replica', () => hasReplicationInfo(primary, 'state=online'))
+    await waitUntil('the replica has synced', () => hasReplicationInfo(replica, 'master_link_status:up'))
+    await waitUntil('the primary lists its replica', () => hasReplicationInfo(primary, 'state=online'))
     return replica
   }
 
-  /** A Cluster of one node, which has all slots: as a managed service behind one address. */
+  /** Starts a Cluster whose only node owns all 16,384 slots, like a managed service behind one address. */
   static async startSingleNodeCluster(...args: string[]): Promise<RedisServer> {
-    const cluster = ['--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf', '--cluster-announce-ip', HOST]
-    const server = await RedisServer.start(...cluster, ...args)
+    const clusterArgs = [
+      '--cluster-enabled',
+      'yes',
+      '--cluster-config-file',
+      'nodes.conf',
+      '--cluster-announce-ip',
+      HOST,
+    ]
+    const server = await RedisServer.start(...clusterArgs, ...args)
+
     const password = args[args.indexOf('--requirepass') + 1]
-    const at = { port: server.port, db: 0, ...(args.includes('--requirepass') && { password }) }
-    await redisCli(at, 'cluster', 'addslots', ...Array.from({ length: 16_384 }, (_, slot) => String(slot)))
-    await waitUntil('the slots', async () => (await redisCli(at, 'cluster', 'info')).includes('state:ok'))
+    const target = { port: server.port, db: 0, ...(args.includes('--requirepass') && { password }) }
+    await redisCli(target, 'cluster', 'addslots', ...Array.from({ length: 16_384 }, (_, slot) => String(slot)))
+    await waitUntil('the slots', async () => (await redisCli(target, 'cluster', 'info')).includes('state:ok'))
     return server
   }
 
-  /** Starts it, also again. It has no data then, unless its arguments make it save. */
+  /** Starts or restarts the server. It comes up empty, unless its arguments enable persistence. */
   async start(): Promise<void> {
     await this.#process.start(async () => /PONG|NOAUTH|LOADING|NOPERM/.test(await tryRedisCli(this.port, 'ping')))
   }
 
-  /** Kills it: data that is not on disk is lost. */
+  /** Kills the server, which loses all data that is not on disk. */
   async kill(): Promise<void> {
     await this.#process.kill()
   }
 
-  /** Pauses it until `thaw`: connections stay open, and nothing is answered. */
+  /** Pauses the server until `thaw`. Its connections stay open, but get no response. */
   freeze(): Promise<void> {
     return this.#process.freeze()
   }
@@ -148,7 +162,7 @@ export class RedisServer {
     this.#process.thaw()
   }
 
-  /** Lets this process end while it runs. */
+  /** Lets the test process exit while the server runs. */
   unref(): void {
     this.#process.unref()
   }
@@ -162,14 +176,14 @@ async function setNodeTimeout(nodes: readonly RedisServer[], ms: number): Promis
   await Promise.all(nodes.map(({ port }) => tryRedisCli(port, 'config', 'set', 'cluster-node-timeout', String(ms))))
 }
 
-/** Three masters that share the slots, each with a replica if that is asked for. */
+/** Three primaries (`nodes`) that share the slots, optionally with one replica each. */
 export class RedisCluster {
   readonly nodes: readonly RedisServer[]
   readonly replicas: readonly RedisServer[]
 
-  private constructor(all: readonly RedisServer[]) {
-    this.nodes = all.slice(0, 3)
-    this.replicas = all.slice(3)
+  private constructor(servers: readonly RedisServer[]) {
+    this.nodes = servers.slice(0, 3)
+    this.replicas = servers.slice(3)
   }
 
   static async start({ replicas = false } = {}): Promise<RedisCluster> {
@@ -178,6 +192,7 @@ export class RedisCluster {
       const args = ['--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf', '--cluster-node-timeout', '2000']
       nodes.push(await RedisServer.start(...args))
     }
+
     const hosts = nodes.map(({ port }) => `${HOST}:${port}`)
     await run(programPath('redis-cli'), [
       '--cluster',
@@ -190,13 +205,14 @@ export class RedisCluster {
     for (const { port } of nodes) {
       await waitUntil('the cluster', async () => (await tryRedisCli(port, 'cluster', 'info')).includes('state:ok'))
     }
+
     const cluster = new RedisCluster(nodes)
     for (const { port } of cluster.replicas) {
       await waitUntil('the replicas', async () =>
         (await tryRedisCli(port, 'info', 'replication')).includes('master_link_status:up'),
       )
     }
-    await setNodeTimeout(nodes, SILENCE_MS)
+    await setNodeTimeout(nodes, MAX_UNRESPONSIVE_MS)
     return cluster
   }
 
@@ -204,60 +220,75 @@ export class RedisCluster {
     return this.nodes.map(({ port }) => port)
   }
 
-  /** The node that has a slot. */
+  /** Returns the node that owns a slot. */
   async findSlotOwner(slot: number): Promise<{ port: number; id: string }> {
     const lines = (await redisCli(this.nodes[0]?.port ?? 0, 'cluster', 'nodes')).split('\n')
     for (const line of lines) {
+      // A line of CLUSTER NODES has eight fixed fields, followed by the node's slot ranges.
       const [id = '', address = '', , , , , , , ...ranges] = line.split(' ')
-      const has = ranges.some((range) => {
+      const ownsSlot = ranges.some((range) => {
         const [from = '', to = from] = range.split('-')
         return slot >= Number(from) && slot <= Number(to)
       })
-      if (has) return { id, port: Number(/:(\d+)@/.exec(address)?.[1]) }
+      if (ownsSlot) return { id, port: Number(/:(\d+)@/.exec(address)?.[1]) }
     }
     throw new Error(`no node has slot ${slot}`)
   }
 
-  /** Moves a slot with its keys to another node. `between` is called when `after` keys have moved, by default all. */
-  async moveSlot(slot: number, between: () => Promise<void> = async () => {}, after = 100): Promise<void> {
-    const from = await this.findSlotOwner(slot)
-    const target = this.nodes.find(({ port }) => port !== from.port)
+  /**
+   * Moves a slot and its keys to another node. `duringMigration` runs while the slot is still migrating, after
+   * `keysMovedFirst` keys have moved (by default, all of them).
+   */
+  async moveSlot(
+    slot: number,
+    duringMigration: () => Promise<void> = async () => {},
+    keysMovedFirst = 100,
+  ): Promise<void> {
+    const source = await this.findSlotOwner(slot)
+    const target = this.nodes.find(({ port }) => port !== source.port)
     if (target === undefined) throw new Error('no other node')
-    const to = await redisCli(target.port, 'cluster', 'myid')
-    await redisCli(target.port, 'cluster', 'setslot', String(slot), 'importing', from.id)
-    await redisCli(from.port, 'cluster', 'setslot', String(slot), 'migrating', to)
-    const keys = (await redisCli(from.port, 'cluster', 'getkeysinslot', String(slot), '100'))
+
+    const targetId = await redisCli(target.port, 'cluster', 'myid')
+    await redisCli(target.port, 'cluster', 'setslot', String(slot), 'importing', source.id)
+    await redisCli(source.port, 'cluster', 'setslot', String(slot), 'migrating', targetId)
+
+    const keys = (await redisCli(source.port, 'cluster', 'getkeysinslot', String(slot), '100'))
       .split('\n')
       .filter(Boolean)
-    const migrate = async (some: string[]) => {
-      for (const key of some) await redisCli(from.port, 'migrate', HOST, String(target.port), key, '0', '5000')
+    const migrate = async (batch: string[]) => {
+      for (const key of batch) await redisCli(source.port, 'migrate', HOST, String(target.port), key, '0', '5000')
     }
-    await migrate(keys.slice(0, after))
-    await between()
-    await migrate(keys.slice(after))
+    await migrate(keys.slice(0, keysMovedFirst))
+    await duringMigration()
+    await migrate(keys.slice(keysMovedFirst))
+
     for (const { port } of [target, ...this.nodes.filter((node) => node !== target)]) {
-      await redisCli(port, 'cluster', 'setslot', String(slot), 'node', to)
+      await redisCli(port, 'cluster', 'setslot', String(slot), 'node', targetId)
     }
   }
 
-  /** The node that has a slot, and its replica. */
+  /** Returns the node that owns a slot, and its replica. */
   async findShard(slot: number): Promise<{ node: RedisServer; replica: RedisServer }> {
     const { port } = await this.findSlotOwner(slot)
-    const node = this.nodes.find((one) => one.port === port)
+    const node = this.nodes.find((server) => server.port === port)
     for (const replica of this.replicas) {
-      const of = /master_port:(\d+)/.exec(await redisCli(replica.port, 'info', 'replication'))?.[1]
-      if (node !== undefined && Number(of) === port) return { node, replica }
+      const primaryPort = /master_port:(\d+)/.exec(await redisCli(replica.port, 'info', 'replication'))?.[1]
+      if (node !== undefined && Number(primaryPort) === port) return { node, replica }
     }
     throw new Error(`the node on port ${port} has no replica`)
   }
 
-  /** Lets the nodes notice that the master of this replica is gone, and waits until the replica serves its slots. */
+  /**
+   * Shortens the node timeout so that the nodes notice that this replica's primary is gone, and waits until the replica
+   * serves its slots. No commands are sent to `frozen`.
+   */
   async failOverTo(replica: RedisServer, frozen?: RedisServer): Promise<void> {
-    const all = [...this.nodes, ...this.replicas].filter((server) => server !== frozen)
-    await setNodeTimeout(all, 2_000)
-    await promotionOf(replica)
-    await setNodeTimeout(all, SILENCE_MS)
-    for (const { port } of all) {
+    const servers = [...this.nodes, ...this.replicas].filter((server) => server !== frozen)
+    await setNodeTimeout(servers, 2_000)
+    await waitForPromotion(replica)
+    await setNodeTimeout(servers, MAX_UNRESPONSIVE_MS)
+
+    for (const { port } of servers) {
       await waitUntil('the cluster', async () => !(await tryRedisCli(port, 'cluster', 'info')).includes('state:fail'))
     }
   }
@@ -281,23 +312,26 @@ export class RedisReplication {
   static async start(): Promise<RedisReplication> {
     const primary = await RedisServer.start()
     const replica = await RedisServer.startReplicaOf(primary)
+
     const sentinels: RedisServer[] = []
     for (let i = 0; i < 3; i++) {
       const sentinel = await RedisServer.startSentinel(
         `sentinel monitor holdfast ${HOST} ${primary.port} 2`,
-        `sentinel down-after-milliseconds holdfast ${SILENCE_MS}`,
+        `sentinel down-after-milliseconds holdfast ${MAX_UNRESPONSIVE_MS}`,
         'sentinel failover-timeout holdfast 5000',
       )
       // After a stall of two seconds a sentinel would do nothing for 30 seconds (TILT mode).
-      await redisCli(sentinel.port, 'sentinel', 'debug', 'tilt-trigger', String(SILENCE_MS))
-      // The sentinels find each other by these messages.
+      await redisCli(sentinel.port, 'sentinel', 'debug', 'tilt-trigger', String(MAX_UNRESPONSIVE_MS))
+      // Sentinels discover each other through the messages that they publish, so a short period speeds up the start.
       await redisCli(sentinel.port, 'sentinel', 'debug', 'publish-period', '100')
       sentinels.push(sentinel)
     }
+
     for (const { port } of sentinels) {
       await waitUntil('the sentinels', async () => {
-        const words = (await tryRedisCli(port, 'sentinel', 'master', 'holdfast')).split('\n')
-        const field = (name: string) => words[words.indexOf(name) + 1]
+        // Field names and their values alternate.
+        const lines = (await tryRedisCli(port, 'sentinel', 'master', 'holdfast')).split('\n')
+        const field = (name: string) => lines[lines.indexOf(name) + 1]
         return field('num-other-sentinels') === '2' && field('num-slaves') === '1'
       })
     }
@@ -314,14 +348,18 @@ export class RedisReplication {
     return Number((await redisCli(port, 'sentinel', 'get-master-addr-by-name', this.name)).split('\n')[1])
   }
 
-  /** Lets the sentinels notice that the primary was killed, and waits until all of them name the replica instead. */
+  /** Lets the sentinels notice that the primary was killed, and waits until they all report the replica as primary. */
   async failOverTo(replica: RedisServer): Promise<void> {
     await this.#setDownAfter(1_000)
-    await promotionOf(replica)
+    await waitForPromotion(replica)
     for (const port of this.sentinelPorts) {
-      await waitUntil('the new primary', async () => (await this.readPrimaryPort(port)) === replica.port, FAILOVER_MS)
+      await waitUntil(
+        'the new primary',
+        async () => (await this.readPrimaryPort(port)) === replica.port,
+        FAILOVER_TIMEOUT_MS,
+      )
     }
-    await this.#setDownAfter(SILENCE_MS)
+    await this.#setDownAfter(MAX_UNRESPONSIVE_MS)
   }
 
   async #setDownAfter(ms: number): Promise<void> {

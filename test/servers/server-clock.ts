@@ -3,12 +3,12 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { programPath } from './programs.js'
 
-/** Sets the clock of the server in `folder` ahead of the machine's, in seconds; below zero: behind it. */
+/** Sets the clock of the server in `folder` this many seconds ahead of the machine's, or behind it if negative. */
 export function setServerClock(folder: string, seconds: number): void {
   writeFileSync(join(folder, 'clock'), `${seconds < 0 ? '' : '+'}${seconds}s\n`)
 }
 
-/** Returns the variables with which the server in `folder` follows `setServerClock`. */
+/** Returns the environment variables that make the server in `folder` follow `setServerClock`. */
 export function initServerClock(folder: string): Record<string, string> {
   setServerClock(folder, 0)
   return {
@@ -16,7 +16,7 @@ export function initServerClock(folder: string): Record<string, string> {
     FAKETIME_TIMESTAMP_FILE: join(folder, 'clock'),
     FAKETIME_NO_CACHE: '1',
     FAKETIME_DONT_FAKE_MONOTONIC: '1',
-    // With this workaround of libfaketime, timed waits end immediately, and MySQL 8.0 never finishes its start.
+    // Disables a libfaketime workaround that makes timed waits end immediately, so that MySQL 8.0 never becomes ready.
     FAKETIME_FORCE_MONOTONIC_FIX: '0',
   }
 }

@@ -1,4 +1,4 @@
-// The child process of a test server: started, awaited, frozen and killed, and never left behind.
+// Starts, freezes and kills the child process of a test server, and makes sure that it does not outlive the tests.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { closeSync, openSync, readFileSync } from 'node:fs'
@@ -12,17 +12,17 @@ import { waitUntil } from './waiting.js'
 const READY_WITHIN_MS = 280_000
 
 /** The running servers. They are killed at exit, in case a test fails before it stops them. */
-const running = new Set<ChildProcess>()
+const runningChildren = new Set<ChildProcess>()
 process.prependOnceListener('exit', () => {
-  for (const child of running) child.kill('SIGKILL')
+  for (const child of runningChildren) child.kill('SIGKILL')
 })
 
 export interface ServerProcessOptions {
   readonly program: string
   readonly args: readonly string[]
-  /** From `serverFolder`. The output goes to the file `log` in it, and `stop` removes it. */
+  /** From `createServerFolder`. The output goes to the file `log` in this folder, and `stop` removes the folder. */
   readonly folder: string
-  /** Variables in addition to those of this process. */
+  /** Environment variables in addition to those of this process. */
   readonly env?: Readonly<Record<string, string>>
   /** From `serverUser`, for a program that refuses to run as root. */
   readonly user?: User | undefined
@@ -31,17 +31,17 @@ export interface ServerProcessOptions {
 /** One server program. It can be started again after it has ended, with the data in its folder. */
 export class ServerProcess {
   readonly #options: ServerProcessOptions
-  readonly #log: string
+  readonly #logFile: string
   #child: ChildProcess | undefined
   #spawnError: Error | undefined
 
   constructor(options: ServerProcessOptions) {
     this.#options = options
-    this.#log = join(options.folder, 'log')
+    this.#logFile = join(options.folder, 'log')
   }
 
   get pid(): number | undefined {
-    return this.#running()?.pid
+    return this.#runningChild()?.pid
   }
 
   /** Launches the program and waits until it is ready. */
@@ -50,49 +50,51 @@ export class ServerProcess {
     await this.waitUntilReady(isReady, withinMs)
   }
 
-  /** Launches the program without waiting: the members of a cluster only get ready together. */
+  /** Launches the program without waiting, because a cluster's members become ready only once they all run. */
   launch(): void {
     const { program, args, folder, env, user } = this.#options
-    const log = openSync(this.#log, 'a')
+    const logFd = openSync(this.#logFile, 'a')
     const child = spawn(program, args, {
-      stdio: ['ignore', log, log],
+      stdio: ['ignore', logFd, logFd],
       cwd: folder,
       env: { ...process.env, ...env },
       ...user,
     })
-    closeSync(log)
+    closeSync(logFd)
+
     this.#child = child
     this.#spawnError = undefined
-    running.add(child)
+    runningChildren.add(child)
     child.on('error', (error) => {
       this.#spawnError = error
     })
-    child.once('close', () => running.delete(child))
+    child.once('close', () => runningChildren.delete(child))
   }
 
-  /** Waits for a truthy answer of `isReady`. Rejects with the end of the log if the program ends or takes too long. */
+  /** Waits until `isReady` is truthy. Rejects with the end of the log if the program exits or takes too long. */
   async waitUntilReady(isReady: () => unknown, withinMs = READY_WITHIN_MS): Promise<void> {
     const name = basename(this.#options.program)
     const check = () => {
-      if (this.#running() === undefined) throw this.#spawnError ?? new Error('it has ended')
+      if (this.#runningChild() === undefined) throw this.#spawnError ?? new Error('it has ended')
       return isReady()
     }
+
     try {
       await waitUntil('ready', check, withinMs)
     } catch (cause) {
-      const log = readFileSync(this.#log, 'utf8').slice(-2_000)
+      const logTail = readFileSync(this.#logFile, 'utf8').slice(-2_000)
       await this.kill()
-      throw new Error(`${name} does not start (${String(cause)}):\n${log}`, { cause })
+      throw new Error(`${name} does not start (${String(cause)}):\n${logTail}`, { cause })
     }
   }
 
-  /** Pauses the process until `thaw`: connections stay open, and nothing is answered. */
+  /** Pauses the process until `thaw`. Its connections stay open, but get no response. */
   freeze(): Promise<void> {
-    return freeze(this.#running())
+    return freeze(this.#runningChild())
   }
 
   thaw(): void {
-    this.#running()?.kill('SIGCONT')
+    this.#runningChild()?.kill('SIGCONT')
   }
 
   /** Lets the test process exit while the server runs. */
@@ -102,11 +104,13 @@ export class ServerProcess {
 
   /** Sends the signal, and waits until the process has ended. */
   async kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
-    const child = this.#running()
+    const child = this.#runningChild()
     if (child === undefined) return
+
     const exited = once(child, 'exit')
     child.ref()
     child.kill(signal)
+    // A frozen process must be resumed before it can handle the signal.
     if (signal !== 'SIGKILL') child.kill('SIGCONT')
     await exited
   }
@@ -115,12 +119,13 @@ export class ServerProcess {
   async killWithChildren(): Promise<void> {
     const pid = this.pid
     if (pid === undefined) return
+
     await this.freeze() // A frozen process forks no more children.
     await waitUntil(`the end of the children of ${pid}`, () => {
-      const children = findChildPids(pid)
+      const childPids = findChildPids(pid)
       // The frozen parent reaps no child, so each pid stays valid.
-      for (const child of children) process.kill(child, 'SIGKILL')
-      return children.length === 0
+      for (const childPid of childPids) process.kill(childPid, 'SIGKILL')
+      return childPids.length === 0
     })
     await this.kill()
   }
@@ -131,7 +136,7 @@ export class ServerProcess {
     removeFolder(this.#options.folder)
   }
 
-  #running(): ChildProcess | undefined {
+  #runningChild(): ChildProcess | undefined {
     const child = this.#child
     return child?.exitCode === null && child.signalCode === null ? child : undefined
   }

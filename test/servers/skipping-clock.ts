@@ -1,41 +1,46 @@
-// A clock for tests on real servers whose subject is a timeout or a deadline. The test chooses a duration that never
-// passes by itself, waits until its fault is in place, and then skips that duration.
+// A clock for tests on real servers whose subject is a timeout or a deadline. The test chooses a duration too long
+// to elapse in real time, waits until its fault is in place, and then skips that duration.
 import { type Clock, systemClock, type Timer } from '../../src/core/clock.js'
 
-/** Runs in real time. `skip` moves it forward, and the timers that are then due fire in the next turn. */
+/** Runs in real time. `skip` moves it forward, and the timers that are then due fire asynchronously. */
 export function createSkippingClock(): Clock & { skip(ms: number): void } {
   let skippedMs = 0
   const monoMs = () => systemClock.monoMs() + skippedMs
-  const pending = new Set<() => void>()
+
+  /** For each pending timer, a function that schedules it again for its remaining time. */
+  const pendingTimers = new Set<() => void>()
+
   return {
     ...systemClock,
     monoMs,
     wallMs: () => systemClock.wallMs() + skippedMs,
-    setTimer(delayMs, fn) {
-      const atMs = monoMs() + delayMs
+    setTimer(delayMs, callback) {
+      const dueAtMs = monoMs() + delayMs
       let timer: Timer | undefined
       let keepsAlive = true
-      const arm = () => {
+
+      const schedule = () => {
         timer?.cancel()
-        timer = systemClock.setTimer(atMs - monoMs(), () => pending.delete(arm) && fn())
+        timer = systemClock.setTimer(dueAtMs - monoMs(), () => pendingTimers.delete(schedule) && callback())
         timer.keepAlive(keepsAlive)
       }
-      pending.add(arm)
-      arm()
+      pendingTimers.add(schedule)
+      schedule()
+
       return {
         cancel() {
-          pending.delete(arm)
+          pendingTimers.delete(schedule)
           timer?.cancel()
         },
-        keepAlive(on) {
-          keepsAlive = on
-          timer?.keepAlive(on)
+        keepAlive(isOn) {
+          keepsAlive = isOn
+          timer?.keepAlive(isOn)
         },
       }
     },
     skip(ms) {
       skippedMs += ms
-      for (const arm of pending) arm()
+      for (const schedule of pendingTimers) schedule()
     },
   }
 }

@@ -1,7 +1,7 @@
-// How the tests wait: for conditions, and where real time has to pass, for that.
+// Helpers that wait for a condition, or for real time to pass.
 import { type Clock, systemClock } from '../../src/core/clock.js'
 
-/** Waits for so many ms: the tests' one way to let real time pass. */
+/** Sleeps in real time. Tests use only this function to let real time pass. */
 export const realSleep = (ms: number): Promise<void> =>
   new Promise((resolve) => {
     systemClock.setTimer(ms, resolve)
@@ -10,47 +10,52 @@ export const realSleep = (ms: number): Promise<void> =>
 type Truthy<T> = Exclude<NonNullable<T>, false>
 
 /** Polls `condition`, and resolves with its first truthy result. Rejects after `withinMs`. */
-export function waitUntil<T>(what: string, condition: () => Promise<T> | T, withinMs = 30_000): Promise<Truthy<T>> {
+export function waitUntil<T>(
+  description: string,
+  condition: () => Promise<T> | T,
+  withinMs = 30_000,
+): Promise<Truthy<T>> {
   // Pauses longer after a poll that blocked, such as one that ran `ps`, and late in a long wait. Polls would otherwise
-  // take the processor from the tests beside them.
+  // take CPU time from the tests that run in parallel.
   const pauseMs = (busyMs: number, waitedMs: number) => Math.min(Math.max(10, 3 * busyMs, waitedMs / 10), 100)
-  return poll(what, condition, withinMs, pauseMs)
+  return poll(description, condition, withinMs, pauseMs)
 }
 
-/** Like `waitUntil`, but polls every 5 ms. It is for a condition that does work, or a fault that must follow at once. */
-export const pollRapidlyUntil: typeof waitUntil = (what, condition, withinMs = 30_000) =>
-  poll(what, condition, withinMs, () => 5)
+/** Like `waitUntil`, but polls every 5 ms. Use it if the condition does work, or a fault must follow immediately. */
+export const pollRapidlyUntil: typeof waitUntil = (description, condition, withinMs = 30_000) =>
+  poll(description, condition, withinMs, () => 5)
 
 async function poll<T>(
-  what: string,
+  description: string,
   condition: () => Promise<T> | T,
   withinMs: number,
   pauseMs: (busyMs: number, waitedMs: number) => number,
 ): Promise<Truthy<T>> {
-  const sinceMs = systemClock.monoMs()
+  const waitStartMs = systemClock.monoMs()
   while (true) {
-    const startMs = systemClock.monoMs()
+    const pollStartMs = systemClock.monoMs()
     const pending = condition()
-    const busyMs = systemClock.monoMs() - startMs
+    const busyMs = systemClock.monoMs() - pollStartMs
     const result = await pending
     if (result) return result as Truthy<T>
-    if (systemClock.monoMs() > sinceMs + withinMs) throw new Error(`not within ${withinMs} ms: ${what}`)
-    await realSleep(pauseMs(busyMs, startMs - sinceMs))
+
+    if (systemClock.monoMs() > waitStartMs + withinMs) throw new Error(`not within ${withinMs} ms: ${description}`)
+    await realSleep(pauseMs(busyMs, pollStartMs - waitStartMs))
   }
 }
 
 /**
- * A clock on which a minute has passed once a timer was set: the first answer comes too late, and before its time limit
- * is noticed.
+ * Returns a clock that jumps a minute ahead when its first timer is set, while timers still run in real time. The first
+ * response therefore arrives after its deadline, but before the timeout fires.
  */
 export function createLateClock(): Clock {
-  let lateMs = 0
+  let offsetMs = 0
   return {
     ...systemClock,
-    monoMs: () => systemClock.monoMs() + lateMs,
-    setTimer(delayMs, fn) {
-      lateMs = 60_000
-      return systemClock.setTimer(delayMs, fn)
+    monoMs: () => systemClock.monoMs() + offsetMs,
+    setTimer(delayMs, callback) {
+      offsetMs = 60_000
+      return systemClock.setTimer(delayMs, callback)
     },
   }
 }
