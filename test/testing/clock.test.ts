@@ -1,123 +1,159 @@
-// The virtual clock: what a test may rely on when it moves time by hand.
+// What a test can rely on when it moves time with `VirtualClock`: when timers fire, in which order, and how the
+// monotonic clock and the wall clock move.
 import { describe, expect, it } from 'vitest'
 import { VirtualClock } from '../../src/testing/index.js'
 
-const logged = () => {
+/** `logAs('a')` returns a timer callback that logs its name and the time at which it ran, such as `a@10`. */
+const setUp = () => {
   const clock = new VirtualClock({ monoMs: 0, wallMs: 0 })
   const log: string[] = []
-  const at = (name: string) => () => void log.push(`${name}@${clock.monoMs()}`)
-  return { clock, log, at }
+  const logAs = (name: string) => () => void log.push(`${name}@${clock.monoMs()}`)
+  return { clock, log, logAs }
 }
 
 describe('VirtualClock', () => {
-  it('fires what is due in the order of time, each at its own time, never early', async () => {
-    const { clock, log, at } = logged()
-    clock.setTimer(30, at('c'))
-    clock.setTimer(10, at('a'))
-    clock.setTimer(10, at('b'))
-    clock.setTimer(50, at('late'))
+  it('advance fires timers in order, each at its due time and never early', async () => {
+    const { clock, log, logAs } = setUp()
+    clock.setTimer(30, logAs('c'))
+    clock.setTimer(10, logAs('a'))
+    clock.setTimer(10, logAs('b'))
+    clock.setTimer(50, logAs('late'))
+
     await clock.advance(49)
     expect(log).toEqual(['a@10', 'b@10', 'c@30'])
     expect(clock.monoMs()).toBe(49)
     expect(clock.wallMs()).toBe(49)
+
     await clock.advance(1)
     expect(log.at(-1)).toBe('late@50')
   })
 
-  it('lets long chains of promises run between two timers', async () => {
-    const { clock, log, at } = logged()
-    const chain = async () => {
+  it('a long promise chain that a timer starts finishes before the next timer fires', async () => {
+    const { clock, log, logAs } = setUp()
+    const runChain = async () => {
       for (let i = 0; i < 200; i++) await Promise.resolve()
-      at('chain')()
-      clock.setTimer(5, at('set by the chain'))
+      logAs('chain')()
+      clock.setTimer(5, logAs('set by the chain'))
     }
-    clock.setTimer(10, () => void chain())
-    clock.setTimer(20, at('second'))
+    clock.setTimer(10, () => void runChain())
+    clock.setTimer(20, logAs('second'))
+
     await clock.advance(20)
+
     expect(log).toEqual(['chain@10', 'set by the chain@15', 'second@20'])
   })
 
-  it('runs reactions that are under way before time moves', async () => {
-    const { clock, log, at } = logged()
-    void Promise.resolve().then(() => clock.setTimer(5, at('due')))
+  it('advance runs pending promise callbacks before it moves time', async () => {
+    const { clock, log, logAs } = setUp()
+    void Promise.resolve().then(() => clock.setTimer(5, logAs('due')))
+
     await clock.advance(5)
+
     expect(log).toEqual(['due@5'])
   })
 
-  it('sleeps: the time of day goes on, nothing fires, the monotonic clock stands', async () => {
-    const { clock, log, at } = logged()
-    clock.setTimer(10, at('a'))
+  it('sleep and stepWall move only the wall clock, and do not affect timers', async () => {
+    const { clock, log, logAs } = setUp()
+    clock.setTimer(10, logAs('a'))
+
     clock.sleep(1_000)
     await clock.settle()
-    expect([clock.monoMs(), clock.wallMs(), log.length]).toEqual([0, 1_000, 0])
+    expect(clock.monoMs()).toBe(0)
+    expect(clock.wallMs()).toBe(1_000)
+    expect(log).toHaveLength(0)
+
     clock.stepWall(-2_000)
-    expect([clock.monoMs(), clock.wallMs()]).toEqual([0, -1_000])
+    expect(clock.monoMs()).toBe(0)
+    expect(clock.wallMs()).toBe(-1_000)
+
     await clock.advance(10)
     expect(log).toEqual(['a@10'])
   })
 
-  it('blocks: both clocks move, and what is overdue fires in one burst at the next turn', async () => {
-    const { clock, log, at } = logged()
-    clock.setTimer(10, at('a'))
-    const b = clock.setTimer(20, at('b'))
+  it('block moves both clocks, and the overdue timers fire in one burst at the next settle', async () => {
+    const { clock, log, logAs } = setUp()
+    clock.setTimer(10, logAs('a'))
+    const cancelledBeforeBurst = clock.setTimer(20, logAs('b'))
     clock.setTimer(25, () => {
-      at('c')()
-      d.cancel()
-      clock.setTimer(0, at('set in the burst'))
+      logAs('c')()
+      cancelledInBurst.cancel()
+      clock.setTimer(0, logAs('set in the burst'))
     })
-    const d = clock.setTimer(30, at('d'))
-    b.cancel()
+    const cancelledInBurst = clock.setTimer(30, logAs('d'))
+    cancelledBeforeBurst.cancel()
+
     clock.block(40)
-    expect([clock.monoMs(), clock.wallMs(), log.length]).toEqual([40, 40, 0])
+    expect(clock.monoMs()).toBe(40)
+    expect(clock.wallMs()).toBe(40)
+    expect(log).toHaveLength(0)
+
     await clock.settle()
     expect(log).toEqual(['a@40', 'c@40'])
+
+    // A timer that was set during the burst waits for the next turn, although it is due.
     await clock.settle()
     expect(log.at(-1)).toBe('set in the burst@40')
   })
 
-  it('counts live timers, and tells whether any keeps the process alive', async () => {
-    const { clock } = logged()
-    const one = clock.setTimer(10, () => {})
-    const two = clock.setTimer(20, () => {})
-    expect([clock.pending, clock.keepsAlive]).toEqual([2, true])
-    one.keepAlive(false)
-    two.keepAlive(false)
-    expect([clock.pending, clock.keepsAlive]).toEqual([2, false])
-    two.keepAlive(true)
+  it('pending counts the timers that have yet to fire, and keepsAlive is true if any keeps the process alive', async () => {
+    const { clock } = setUp()
+    const firstTimer = clock.setTimer(10, () => {})
+    const secondTimer = clock.setTimer(20, () => {})
+    expect(clock.pending).toBe(2)
     expect(clock.keepsAlive).toBe(true)
-    one.cancel()
-    one.cancel()
+
+    firstTimer.keepAlive(false)
+    secondTimer.keepAlive(false)
+    expect(clock.pending).toBe(2)
+    expect(clock.keepsAlive).toBe(false)
+
+    secondTimer.keepAlive(true)
+    expect(clock.keepsAlive).toBe(true)
+
+    // Cancelling a timer twice, or after it has fired, must not disturb the count.
+    firstTimer.cancel()
+    firstTimer.cancel()
     await clock.advance(20)
-    two.cancel()
-    expect([clock.pending, clock.keepsAlive]).toEqual([0, false])
+    secondTimer.cancel()
+    expect(clock.pending).toBe(0)
+    expect(clock.keepsAlive).toBe(false)
   })
 
-  it('goes on until a condition holds or a promise settles, and no further', async () => {
-    const { clock, log, at } = logged()
-    clock.setTimer(10, at('a'))
-    clock.setTimer(20, at('b'))
-    clock.setTimer(30, at('c'))
+  it('advanceUntil stops as soon as its condition holds or its promise settles, and rejects at its limit', async () => {
+    const { clock, log, logAs } = setUp()
+    clock.setTimer(10, logAs('a'))
+    clock.setTimer(20, logAs('b'))
+    clock.setTimer(30, logAs('c'))
+
     await clock.advanceUntil(() => log.length === 1)
     expect(clock.monoMs()).toBe(10)
-    const value = new Promise<string>((resolve) => clock.setTimer(5, () => resolve('yes')))
-    expect(await clock.advanceUntil(value)).toBe('yes')
+
+    const resolving = new Promise<string>((resolve) => clock.setTimer(5, () => resolve('yes')))
+    expect(await clock.advanceUntil(resolving)).toBe('yes')
     expect(clock.monoMs()).toBe(15)
-    const failing = new Promise<string>((_, reject) => clock.setTimer(1, () => reject(new Error('no'))))
-    await expect(clock.advanceUntil(failing)).rejects.toThrow('no')
+
+    const rejecting = new Promise<string>((_, reject) => clock.setTimer(1, () => reject(new Error('no'))))
+    await expect(clock.advanceUntil(rejecting)).rejects.toThrow('no')
+
     await expect(clock.advanceUntil(new Promise(() => {}), 100)).rejects.toThrow('not reached within 100 ms')
-    expect([clock.monoMs(), log.length]).toEqual([116, 3])
+    expect(clock.monoMs()).toBe(116) // the rejection at 16 ms, plus the limit
+    expect(log).toHaveLength(3)
+
+    // A condition that first holds exactly at the limit counts as reached, even though no timer fires then.
     await clock.advanceUntil(() => clock.monoMs() >= 126, 10)
   })
 
-  it('names real I/O as a possible cause when a goal is not reached', async () => {
+  it('advanceUntil names real I/O as a possible cause when its goal is not reached', async () => {
     await expect(new VirtualClock().advanceUntil(new Promise(() => {}))).rejects.toThrow('does not wait for real I/O')
   })
 
-  it('stops a loop without a delay, and refuses a delay that is no number', async () => {
-    const { clock } = logged()
+  it('advance rejects a loop of timers without a delay, and setTimer rejects a delay of NaN', async () => {
+    const { clock } = setUp()
     let rounds = 0
-    const again = () => void clock.setTimer(++rounds < 200_000 ? 0 : 1, again)
-    again()
+    // The clock allows 100,000 timers at one instant. If that check breaks, the loop ends so that the test cannot hang.
+    const setNextTimer = () => void clock.setTimer(++rounds < 200_000 ? 0 : 1, setNextTimer)
+    setNextTimer()
+
     await expect(clock.advance(1)).rejects.toThrow('at one instant')
     expect(() => clock.setTimer(Number.NaN, () => {})).toThrow('NaN')
   })

@@ -1,210 +1,253 @@
-// The faulty store: each fault does to a call what a network would do.
+// `faultyStore` puts a simulated network in front of a store. For each fault, the tests check what the caller gets
+// and what reaches the inner store.
 import { describe, expect, it } from 'vitest'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { type FaultyStoreOptions, faultyStore, VirtualClock } from '../../src/testing/index.js'
 
+/** `acquire` goes through the faults, while `storedClaim` reads the key's holder directly from the inner store. */
 const setUp = (options: Omit<FaultyStoreOptions, 'clock'> = {}) => {
   const clock = new VirtualClock()
-  const inner = memoryStore({ clock })
-  const store = faultyStore(inner, { clock, ...options })
-  const acquire = (claim: string, call = {}) => store.acquire({ key: 'k', claim, holder: claim, ttlMs: 10_000 }, call)
-  const holder = async () => (await inner.inspect('k'))?.claim
-  return { clock, inner, store, acquire, holder }
+  const innerStore = memoryStore({ clock })
+  const store = faultyStore(innerStore, { clock, ...options })
+  const acquire = (claim: string, callOptions = {}) =>
+    store.acquire({ key: 'k', claim, holder: claim, ttlMs: 10_000 }, callOptions)
+  const storedClaim = async () => (await innerStore.inspect('k'))?.claim
+  return { clock, innerStore, store, acquire, storedClaim }
 }
 
-/** What has become of a promise: tells when asked. */
-function track(clock: VirtualClock, promise: Promise<unknown>): () => Promise<unknown> {
-  let state: unknown = 'waiting'
-  const note = (value: unknown) => {
-    state = value
+/** Returns a function that gives the promise's value or error, or `'waiting'` while the promise is pending. */
+function trackResult(clock: VirtualClock, promise: Promise<unknown>): () => Promise<unknown> {
+  let result: unknown = 'waiting'
+  const saveResult = (valueOrError: unknown) => {
+    result = valueOrError
   }
-  promise.then(note, note)
+  promise.then(saveResult, saveResult)
+
   return async () => {
     await clock.settle()
-    return state
+    return result
   }
 }
 
 describe('faultyStore', () => {
-  it('passes everything through when nothing is ordered', async () => {
+  it('without faults, every operation reaches the inner store once and is logged in calls', async () => {
     const { store, acquire } = setUp()
-    const granted = await acquire('a')
-    expect(granted).toMatchObject({ is: 'granted', token: 1 })
+
+    expect(await acquire('a')).toMatchObject({ is: 'granted', token: 1 })
     expect(await store.renew([{ key: 'k', claim: 'a', ttlMs: 10_000 }])).toEqual([{ is: 'renewed', ttlMs: 10_000 }])
     expect(await store.inspect('k')).toMatchObject({ claim: 'a' })
-    const listed: string[] = []
-    for await (const { key } of store.list()) listed.push(key)
-    expect(listed).toEqual(['k'])
+
+    const listedKeys: string[] = []
+    for await (const { key } of store.list()) listedKeys.push(key)
+    expect(listedKeys).toEqual(['k'])
+
     expect(await store.revoke('k')).toMatchObject({ claim: 'a' })
     await store.withdraw('k', 'b')
     expect(await store.release({ key: 'k', token: 1, claim: 'a', holder: 'a' })).toEqual({ is: 'released' })
-    expect(store.calls.map(({ operation, applied, state }) => [operation, applied, state])).toEqual(
-      ['acquire', 'renew', 'inspect', 'list', 'revoke', 'withdraw', 'release'].map((operation) => [
-        operation,
-        1,
-        'answered',
-      ]),
+
+    const operations = ['acquire', 'renew', 'inspect', 'list', 'revoke', 'withdraw', 'release']
+    expect(store.calls.map(({ operation, applied, state }) => ({ operation, applied, state }))).toEqual(
+      operations.map((operation) => ({ operation, applied: 1, state: 'answered' })),
     )
-    expect([store.name, store.contract, store.capabilities.fair]).toEqual(['memory', 1, true])
+    expect(store.name).toBe('memory')
+    expect(store.contract).toBe(1)
+    expect(store.capabilities.fair).toBe(true)
   })
 
-  it('delays the request, and the reply', async () => {
-    const { clock, store, acquire, holder } = setUp()
+  it('delayBeforeMs delays the request, and delayAfterMs delays the reply', async () => {
+    const { clock, store, acquire, storedClaim } = setUp()
     store.next('acquire', { delayBeforeMs: 100, delayAfterMs: 50 })
-    const call = track(clock, acquire('a'))
+    const result = trackResult(clock, acquire('a'))
+
     await clock.advance(99)
-    expect(await holder()).toBeUndefined()
+    expect(await storedClaim()).toBeUndefined()
     await clock.advance(1)
-    expect(await holder()).toBe('a')
+    expect(await storedClaim()).toBe('a')
+
     await clock.advance(49)
-    expect(await call()).toBe('waiting')
+    expect(await result()).toBe('waiting')
     await clock.advance(1)
-    expect(await call()).toMatchObject({ is: 'granted' })
+    expect(await result()).toMatchObject({ is: 'granted' })
     expect(clock.pending).toBe(0)
   })
 
-  it('loses the request: nothing is applied, and no answer comes until the timeout or the signal', async () => {
-    const { clock, store, acquire, holder } = setUp()
+  it('dropBefore loses the request, so nothing is applied and the call waits for its timeout or signal', async () => {
+    const { clock, store, acquire, storedClaim } = setUp()
     store.next('acquire', { dropBefore: true }, { dropBefore: true }, { dropBefore: 'error' }, { dropBefore: true })
-    const timed = track(clock, acquire('a', { timeoutMs: 200 }))
+
+    const resultWithTimeout = trackResult(clock, acquire('a', { timeoutMs: 200 }))
     await clock.advance(199)
-    expect(await timed()).toBe('waiting')
+    expect(await resultWithTimeout()).toBe('waiting')
     await clock.advance(1)
-    expect(await timed()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+    expect(await resultWithTimeout()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+
     const controller = new AbortController()
-    const aborted = track(clock, acquire('a', { signal: controller.signal, timeoutMs: 200 }))
-    const why = new Error('given up')
-    controller.abort(why)
-    expect(await aborted()).toMatchObject({ outcome: 'unknown', cause: why })
-    expect(await track(clock, acquire('a'))()).toMatchObject({ outcome: 'none' })
-    expect(await track(clock, acquire('a'))()).toBe('waiting')
-    expect(await holder()).toBeUndefined()
+    const resultWithSignal = trackResult(clock, acquire('a', { signal: controller.signal, timeoutMs: 200 }))
+    const abortReason = new Error('given up')
+    controller.abort(abortReason)
+    expect(await resultWithSignal()).toMatchObject({ outcome: 'unknown', cause: abortReason })
+
+    // The third fault is `dropBefore: 'error'`, which fails the call immediately.
+    const resultWithError = trackResult(clock, acquire('a'))
+    expect(await resultWithError()).toMatchObject({ outcome: 'none' })
+
+    const resultWithoutTimeout = trackResult(clock, acquire('a'))
+    expect(await resultWithoutTimeout()).toBe('waiting')
+
+    expect(await storedClaim()).toBeUndefined()
     expect(store.callsOf('acquire').map((call) => call.applied)).toEqual([0, 0, 0, 0])
     expect(clock.pending).toBe(0)
   })
 
-  it('loses the reply: it is applied, and the caller does not know', async () => {
-    const { clock, store, acquire, holder } = setUp()
+  it('dropAfter loses the reply, so the request is applied but the call fails with an unknown outcome', async () => {
+    const { clock, store, acquire, storedClaim } = setUp()
     store.next('acquire', { dropAfter: true }, { dropAfter: 'error' })
-    const call = track(clock, acquire('a', { timeoutMs: 200 }))
+
+    const result = trackResult(clock, acquire('a', { timeoutMs: 200 }))
     await clock.advance(200)
-    expect(await call()).toMatchObject({ outcome: 'unknown' })
-    expect(await holder()).toBe('a')
+    expect(await result()).toMatchObject({ outcome: 'unknown' })
+    expect(await storedClaim()).toBe('a')
+
+    // The second fault fails the call without a timeout. The third call has no fault, and gets the first grant.
     await expect(acquire('a')).rejects.toMatchObject({ outcome: 'unknown' })
     expect(await acquire('a')).toMatchObject({ is: 'granted', token: 1 })
   })
 
-  it('lets a request arrive whose caller has given up', async () => {
-    const { clock, store, acquire, holder } = setUp()
+  it('a delayed request is still applied after its call has timed out', async () => {
+    const { clock, store, acquire, storedClaim } = setUp()
     store.next('acquire', { delayBeforeMs: 500 })
-    const call = track(clock, acquire('a', { timeoutMs: 100 }))
+    const result = trackResult(clock, acquire('a', { timeoutMs: 100 }))
+
     await clock.advance(100)
-    expect(await call()).toMatchObject({ outcome: 'unknown' })
+    expect(await result()).toMatchObject({ outcome: 'unknown' })
     expect(store.calls[0]).toMatchObject({ state: 'failed', applied: 0 })
+
     await clock.advance(400)
-    expect(await holder()).toBe('a')
+    expect(await storedClaim()).toBe('a')
     expect(store.calls[0]).toMatchObject({ state: 'failed', applied: 1 })
   })
 
-  it('sends nothing when the signal is aborted already', async () => {
-    const { store, acquire, holder } = setUp()
+  it('a call whose signal is already aborted sends nothing', async () => {
+    const { store, acquire, storedClaim } = setUp()
+
     await expect(acquire('a', { signal: AbortSignal.abort() })).rejects.toMatchObject({ outcome: 'none' })
-    expect([await holder(), store.calls[0]?.applied]).toEqual([undefined, 0])
+
+    expect(await storedClaim()).toBeUndefined()
+    expect(store.calls[0]?.applied).toBe(0)
   })
 
-  it('repeats a request, the second copy later', async () => {
-    const { clock, inner, store, acquire, holder } = setUp()
+  it('duplicateAfterMs delivers a second copy of the request after that delay', async () => {
+    const { clock, innerStore, store, acquire, storedClaim } = setUp()
     store.next('acquire', { duplicateAfterMs: 300 })
     expect(await acquire('a')).toMatchObject({ is: 'granted' })
+
+    // The key changes hands just before the copy arrives.
     await clock.advance(299)
-    await inner.release({ key: 'k', token: 1, claim: 'a', holder: 'a' })
-    await inner.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: 10_000 })
+    await innerStore.release({ key: 'k', token: 1, claim: 'a', holder: 'a' })
+    await innerStore.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: 10_000 })
     await clock.advance(1)
-    expect([await holder(), store.calls[0]?.applied]).toEqual(['b', 2])
+
+    expect(await storedClaim()).toBe('b')
+    expect(store.calls[0]?.applied).toBe(2)
   })
 
-  it('holds calls up until it heals, and lets them arrive then', async () => {
-    const { clock, store, acquire, holder } = setUp()
+  it('hang holds back the requests of one operation, and heal delivers them even if their call timed out', async () => {
+    const { clock, store, acquire, storedClaim } = setUp()
     store.hang('acquire')
-    const call = track(clock, acquire('a'))
-    const given = track(clock, acquire('b', { timeoutMs: 10 }))
+    const resultWithoutTimeout = trackResult(clock, acquire('a'))
+    const resultWithTimeout = trackResult(clock, acquire('b', { timeoutMs: 10 }))
     expect(await store.inspect('k')).toBeNull()
+
     await clock.advance(60_000)
-    expect(await call()).toBe('waiting')
-    expect(await given()).toMatchObject({ outcome: 'unknown' })
+    expect(await resultWithoutTimeout()).toBe('waiting')
+    expect(await resultWithTimeout()).toMatchObject({ outcome: 'unknown' })
+
     store.heal()
-    expect(await call()).toMatchObject({ is: 'granted' })
-    expect(await holder()).toBe('a')
-    expect(store.callsOf('acquire').map((entry) => entry.applied)).toEqual([1, 1])
+    expect(await resultWithoutTimeout()).toMatchObject({ is: 'granted' })
+    expect(await storedClaim()).toBe('a')
+    expect(store.callsOf('acquire').map((call) => call.applied)).toEqual([1, 1])
     expect(await acquire('c')).toMatchObject({ is: 'held' })
   })
 
-  it('delivers a hanging call that was sent in the same tick as heal', async () => {
+  it('heal delivers a hanging call that was sent in the same tick', async () => {
     const { clock, store, acquire } = setUp()
     store.hang()
-    const call = track(clock, acquire('a'))
+
+    const result = trackResult(clock, acquire('a'))
     store.heal()
-    expect(await call()).toMatchObject({ is: 'granted' })
+
+    expect(await result()).toMatchObject({ is: 'granted' })
   })
 
-  it('delivers a hanging call after its delay if heal comes during that delay', async () => {
+  it('a hanging call that is healed during its delay is delivered at the end of that delay', async () => {
     const { clock, store, acquire } = setUp()
     store.next('acquire', { hang: true, delayBeforeMs: 100 })
-    const call = track(clock, acquire('a'))
+    const result = trackResult(clock, acquire('a'))
+
     await clock.advance(99)
     store.heal()
-    expect(await call()).toBe('waiting')
+    expect(await result()).toBe('waiting')
+
     await clock.advance(1)
-    expect(await call()).toMatchObject({ is: 'granted' })
+    expect(await result()).toMatchObject({ is: 'granted' })
   })
 
-  it('fails with the given error', async () => {
-    const { store, acquire, holder } = setUp()
-    const own = new Error('mine')
-    store.always('any', { fail: own })
-    await expect(acquire('a')).rejects.toBe(own)
-    await expect(store.inspect('k')).rejects.toBe(own)
-    store.next('inspect', { fail: own })
+  it('fail rejects calls with the given error and applies nothing, until heal', async () => {
+    const { store, acquire, storedClaim } = setUp()
+    const error = new Error('mine')
+
+    store.always('any', { fail: error })
+    await expect(acquire('a')).rejects.toBe(error)
+    await expect(store.inspect('k')).rejects.toBe(error)
+
+    // `heal` also removes a fault from `next` that no call has used.
+    store.next('inspect', { fail: error })
     store.heal()
     expect(await store.inspect('k')).toBeNull()
-    expect(await holder()).toBeUndefined()
+    expect(await storedClaim()).toBeUndefined()
   })
 
-  it('asks the script first, then what stands, then the function', async () => {
+  it('next takes precedence over always, and always over the faults option', async () => {
     const { store, acquire } = setUp({
       faults: ({ operation, count }) =>
-        operation === 'acquire' && count === 4 ? { fail: new Error('by function') } : undefined,
+        operation === 'acquire' && count === 4 ? { fail: new Error('from the option') } : undefined,
     })
-    store.always('acquire', { fail: new Error('standing') })
-    store.next('acquire', {})
+    store.always('acquire', { fail: new Error('from always') })
+    store.next('acquire', {}) // an empty fault lets the call succeed
+
     expect(await acquire('a')).toMatchObject({ is: 'granted' })
-    await expect(acquire('a')).rejects.toThrow('standing')
+    await expect(acquire('a')).rejects.toThrow('from always')
+
+    // After `heal`, only the option is left. It fails the fourth call.
     store.heal()
     expect(await acquire('a')).toMatchObject({ is: 'granted' })
-    await expect(acquire('a')).rejects.toThrow('by function')
+    await expect(acquire('a')).rejects.toThrow('from the option')
     expect(await acquire('a')).toMatchObject({ is: 'granted' })
   })
 
-  it('passes wake-ups on, or drops them', async () => {
+  it('watch forwards wake-ups, except while dropWakeUps is set', async () => {
     const { clock, store, acquire } = setUp()
-    const ending = new AbortController()
+    const stopController = new AbortController()
     let wakeUps = 0
-    const watching = (async () => {
-      for await (const _ of store.watch?.('k', { claim: 'w', signal: ending.signal }) ?? []) wakeUps++
+    const watchLoop = (async () => {
+      for await (const _ of store.watch?.('k', { claim: 'w', signal: stopController.signal }) ?? []) wakeUps++
     })()
     await clock.settle()
-    expect(wakeUps).toBe(1)
+    expect(wakeUps).toBe(1) // a new watch of a free key is woken immediately
+
     store.dropWakeUps = true
     await acquire('a')
     await store.release({ key: 'k', token: 1, claim: 'a', holder: 'a' })
     await clock.settle()
     expect(wakeUps).toBe(1)
+
     store.heal()
     await acquire('b')
     await store.release({ key: 'k', token: 2, claim: 'b', holder: 'b' })
     await clock.settle()
     expect(wakeUps).toBe(2)
-    ending.abort()
-    await watching
+
+    stopController.abort()
+    await watchLoop
   })
 })

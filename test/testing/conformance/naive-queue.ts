@@ -1,24 +1,34 @@
-// Faults of queues and watches.
-import * as right from '../../../src/protocol/protocol.js'
+// Deliberate faults in the queue of waiters, and in the watches that wake them.
+import * as protocol from '../../../src/protocol/protocol.js'
 import { afterAcquire, isHeld } from './naive-steps.js'
 import type { StoreBehaviour } from './naive-store.js'
 
-/** Each with its own fault, by name. */
+/** Makes a waiter keep its place in the queue even after it has stopped polling. */
+const freshForever = (waiter: protocol.QueuedWaiter): protocol.QueuedWaiter => ({
+  ...waiter,
+  freshUntilMs: Number.MAX_SAFE_INTEGER,
+})
+
 export const queueFaults: Record<string, Partial<StoreBehaviour>> = {
-  // The queue
+  // The queue. A free key is reserved for the first waiter, the head, until `reservedUntilMs`.
   'has no queue': {
-    acquire: (state, { queue: _, ...request }, nowMs, rules) => right.acquire(state, request, nowMs, rules),
+    acquire: (state, { queue: _, ...request }, nowMs, rules) => protocol.acquire(state, request, nowMs, rules),
   },
-  'joins the queue at its end at every ask': {
+  'moves a waiter to the end of the queue at every poll': {
     acquire: (state, request, nowMs, rules) => {
       const isHead = state.queue[0]?.claim === request.claim && !isHeld(state, nowMs)
       const queue = state.queue.filter((waiter) => waiter.claim !== request.claim)
-      return right.acquire(isHead || request.queue === undefined ? state : { ...state, queue }, request, nowMs, rules)
+      return protocol.acquire(
+        isHead || request.queue === undefined ? state : { ...state, queue },
+        request,
+        nowMs,
+        rules,
+      )
     },
   },
   'queues every refused request': {
     acquire: (state, request, nowMs, rules) =>
-      right.acquire(state, { queue: { pollMs: 1e6 }, ...request }, nowMs, rules),
+      protocol.acquire(state, { queue: { pollMs: 1e6 }, ...request }, nowMs, rules),
   },
   'serves the last waiter first': {
     acquire: afterAcquire((after, before) =>
@@ -27,25 +37,28 @@ export const queueFaults: Record<string, Partial<StoreBehaviour>> = {
         : after,
     ),
   },
-  'keeps no turn for the head of the queue': {
+  'does not reserve a free key for the head of the queue': {
     acquire: (state, request, nowMs, rules) => {
-      if (isHeld(state, nowMs)) return right.acquire(state, request, nowMs, rules)
-      const step = right.acquire({ ...state, queue: [] }, request, nowMs, rules)
-      return { ...step, state: { ...step.state, queue: state.queue.filter(({ claim }) => claim !== request.claim) } }
+      if (isHeld(state, nowMs)) return protocol.acquire(state, request, nowMs, rules)
+      const transition = protocol.acquire({ ...state, queue: [] }, request, nowMs, rules)
+      return {
+        ...transition,
+        state: { ...transition.state, queue: state.queue.filter(({ claim }) => claim !== request.claim) },
+      }
     },
   },
-  'passes the turn at a release only': {
+  'reserves the key for the head after a release, but not after an expiry': {
     acquire: (state, request, nowMs, rules) => {
       const isExpired = state.claim !== '' && !isHeld(state, nowMs)
-      return right.acquire(isExpired ? { ...state, queue: [] } : state, request, nowMs, rules)
+      return protocol.acquire(isExpired ? { ...state, queue: [] } : state, request, nowMs, rules)
     },
   },
-  'waits for a dead head for ever': {
+  'waits forever for a head that has crashed': {
     read: (state) => (state.reservedUntilMs === 0 ? state : { ...state, reservedUntilMs: Number.MAX_SAFE_INTEGER }),
     acquire: (state, request, nowMs, rules) =>
-      right.acquire({ ...state, queue: state.queue.map(neverGone) }, request, nowMs, rules),
+      protocol.acquire({ ...state, queue: state.queue.map(freshForever) }, request, nowMs, rules),
   },
-  'gives up a waiter after one poll': {
+  'drops a waiter after one poll interval': {
     read: (state, nowMs) => ({
       ...state,
       queue: state.queue.filter((waiter) => waiter.freshUntilMs - waiter.pollMs > nowMs),
@@ -58,19 +71,19 @@ export const queueFaults: Record<string, Partial<StoreBehaviour>> = {
     })),
   },
   'forgets the queue of a free key when it prunes': {
-    isForgettable: (state, nowMs) => right.isForgettable({ ...state, queue: [] }, nowMs),
+    isForgettable: (state, nowMs) => protocol.isForgettable({ ...state, queue: [] }, nowMs),
   },
-  'lengthens the turn of the head at every ask': {
+  'extends the reservation of the head at every acquire': {
     acquire: afterAcquire((after, _, __, nowMs) => {
       const head = after.queue[0]
-      const isKept = head !== undefined && after.reservedUntilMs > nowMs
-      return isKept ? { ...after, reservedUntilMs: nowMs + head.pollMs } : after
+      const isReserved = head !== undefined && after.reservedUntilMs > nowMs
+      return isReserved ? { ...after, reservedUntilMs: nowMs + head.pollMs } : after
     }),
   },
   'waits for each crashed waiter in turn': {
-    read: (state) => ({ ...state, queue: state.queue.map(neverGone) }),
+    read: (state) => ({ ...state, queue: state.queue.map(freshForever) }),
   },
-  'takes the place of a waiter that goes on asking': {
+  'drops a waiter although it keeps polling': {
     acquire: afterAcquire((after, before) => ({
       ...after,
       queue: after.queue.map((waiter) => before.queue.find(({ claim }) => claim === waiter.claim) ?? waiter),
@@ -78,22 +91,23 @@ export const queueFaults: Record<string, Partial<StoreBehaviour>> = {
   },
   'leaves withdrawn waiters in the queue': {
     withdraw: (state, claim, nowMs, rules) => {
-      const { state: after, answer } = right.withdraw({ ...state, queue: [] }, claim, nowMs, rules)
+      const { state: after, answer } = protocol.withdraw({ ...state, queue: [] }, claim, nowMs, rules)
       return { state: { ...after, queue: state.queue, reservedUntilMs: state.reservedUntilMs }, answer }
     },
   },
-  'empties the queue when it frees': {
+  'empties the queue when a withdrawal or a forced revocation frees the key': {
     withdraw: (state, claim, nowMs, rules) =>
-      right.withdraw(state.claim === claim ? { ...state, queue: [] } : state, claim, nowMs, rules),
-    revoke: (state, force, nowMs, rules) => right.revoke(force ? { ...state, queue: [] } : state, force, nowMs, rules),
+      protocol.withdraw(state.claim === claim ? { ...state, queue: [] } : state, claim, nowMs, rules),
+    revoke: (state, force, nowMs, rules) =>
+      protocol.revoke(force ? { ...state, queue: [] } : state, force, nowMs, rules),
   },
-  'leaves the served in the queue': {
+  'leaves a waiter in the queue after its grant': {
     acquire: afterAcquire((after, before) =>
       after.changes > before.changes ? { ...after, queue: before.queue } : after,
     ),
   },
   'shows no waiters': {
-    record: (key, state, nowMs) => right.record(key, { ...state, queue: [] }, nowMs),
+    record: (key, state, nowMs) => protocol.record(key, { ...state, queue: [] }, nowMs),
   },
 
   // Watches
@@ -103,10 +117,5 @@ export const queueFaults: Record<string, Partial<StoreBehaviour>> = {
   },
   'wakes all waiters': { wakes: () => true, mayBeFree: () => true },
   'never ends a watch': { watchEnds: 'never' },
-  'goes on watching after it was closed': { watchEnds: 'at abort' },
+  'keeps a watch running after close': { watchEnds: 'at abort' },
 }
-
-const neverGone = (waiter: right.QueuedWaiter): right.QueuedWaiter => ({
-  ...waiter,
-  freshUntilMs: Number.MAX_SAFE_INTEGER,
-})

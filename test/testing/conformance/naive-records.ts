@@ -1,11 +1,19 @@
-// Faults with names, records and failures.
-import * as right from '../../../src/protocol/protocol.js'
+// Deliberate faults in key names, in the records that `inspect` and `list` return, and in the reporting of failures.
+import * as protocol from '../../../src/protocol/protocol.js'
 import { afterAcquire, isHeld, likePrefixToRegExp } from './naive-steps.js'
 import type { StoreBehaviour } from './naive-store.js'
 
-/** Each with its own fault, by name. */
+/** If the transition frees the key, keeps nothing of its state but the token and the last claim that ended. */
+const deleteRowIfFree = <Answer>(transition: protocol.KeyTransition<Answer>): protocol.KeyTransition<Answer> =>
+  transition.state.claim === ''
+    ? {
+        ...transition,
+        state: { ...protocol.emptyKeyState(transition.state.token), lastEnded: transition.state.lastEnded },
+      }
+    : transition
+
 export const recordFaults: Record<string, Partial<StoreBehaviour>> = {
-  // Names
+  // Key names
   'folds case': { storedName: (key) => key.toLowerCase() },
   'normalises names': { storedName: (key) => key.normalize('NFKC') },
   'trims names': { storedName: (key) => key.trim() },
@@ -16,45 +24,51 @@ export const recordFaults: Record<string, Partial<StoreBehaviour>> = {
         .replace(/[\u0300-\u036f\u200b]/g, '')
         .replaceAll('ß', 'ss'),
   },
-  'cuts names': { storedName: (key) => key.slice(0, 64) },
-  'takes a name for the beginning of others': { storedName: (key) => key.replace(/[0-9:]+$/, '') },
-  'keeps names by what is in their braces': { storedName: (key) => key.replace(/.*\{([^}]+)\}.*/, '$1') },
+  'truncates names': { storedName: (key) => key.slice(0, 64) },
+  'confuses a name with longer ones that add digits or colons': { storedName: (key) => key.replace(/[0-9:]+$/, '') },
+  'identifies a name only by the part in braces': { storedName: (key) => key.replace(/.*\{([^}]+)\}.*/, '$1') },
   'drops braces': { storedName: (key) => key.replace(/[{}]/g, '') },
-  'cleans names up': { storedName: (key) => key.replace(/[^\w/-]/gu, '_') },
-  'keeps its bookkeeping under names like keys': { internalNames: (key) => [`${key}:queue`, `${key}:ended`] },
+  'replaces special characters in names': { storedName: (key) => key.replace(/[^\w/-]/gu, '_') },
+  'stores its bookkeeping under names that collide with keys': {
+    internalNames: (key) => [`${key}:queue`, `${key}:ended`],
+  },
 
   // Records
-  'shows rows as they were written': {
+  'reports a lease as if no time had passed since its grant': {
     record: (key, state, nowMs) =>
-      right.record(key, { ...state, expiresMs: nowMs + state.ttlMs, grantedMs: nowMs }, nowMs),
+      protocol.record(key, { ...state, expiresMs: nowMs + state.ttlMs, grantedMs: nowMs }, nowMs),
   },
   'deletes the row at a release': {
-    release: (state, claim, nowMs) => noTrace(right.release(state, claim, nowMs)),
+    release: (state, claim, nowMs) => deleteRowIfFree(protocol.release(state, claim, nowMs)),
   },
-  'says how long a lease was granted for, not what is left': {
+  'reports the whole TTL as remainingMs': {
     acquire: (state, request, nowMs, rules) => {
-      const step = right.acquire(state, request, nowMs, rules)
-      return step.answer.is === 'held' ? { ...step, answer: { ...step.answer, remainingMs: state.ttlMs } } : step
+      const transition = protocol.acquire(state, request, nowMs, rules)
+      return transition.answer.is === 'held'
+        ? { ...transition, answer: { ...transition.answer, remainingMs: state.ttlMs } }
+        : transition
     },
   },
-  'says less than what is left': {
+  'reports too low a remainingMs': {
     acquire: (state, request, nowMs, rules) => {
-      const step = right.acquire(state, request, nowMs, rules)
-      const remainingMs = step.answer.is === 'held' ? step.answer.remainingMs / 2 : 0
-      return step.answer.is === 'held' ? { ...step, answer: { ...step.answer, remainingMs } } : step
+      const transition = protocol.acquire(state, request, nowMs, rules)
+      const remainingMs = transition.answer.is === 'held' ? transition.answer.remainingMs / 2 : 0
+      return transition.answer.is === 'held'
+        ? { ...transition, answer: { ...transition.answer, remainingMs } }
+        : transition
     },
   },
   'does not count changes': { acquire: afterAcquire((after) => ({ ...after, changes: 1 })) },
-  'renews what it lists': {
+  'renews the leases that it lists': {
     list: (state, nowMs) => (isHeld(state, nowMs) ? { ...state, expiresMs: nowMs + 2 * state.ttlMs } : state),
   },
-  'cuts meta': {
+  'truncates meta': {
     acquire: (state, request, nowMs, rules) =>
-      right.acquire(state, { ...request, meta: JSON.stringify(request.meta ?? null).slice(0, 1_024) }, nowMs, rules),
+      protocol.acquire(state, { ...request, meta: JSON.stringify(request.meta ?? null).slice(0, 1_024) }, nowMs, rules),
   },
-  'leaves meta on the key': {
+  'keeps the meta of the previous holder': {
     acquire: (state, request, nowMs, rules) =>
-      right.acquire(state, { ...request, meta: request.meta ?? state.meta }, nowMs, rules),
+      protocol.acquire(state, { ...request, meta: request.meta ?? state.meta }, nowMs, rules),
   },
   'lists without meta': {
     wrap: (store) => ({
@@ -63,18 +77,17 @@ export const recordFaults: Record<string, Partial<StoreBehaviour>> = {
       },
     }),
   },
-  'lists in the order of UTF-16': { compareKeys: (a, b) => (a < b ? -1 : a > b ? 1 : 0) },
-  'lists by a pattern': { matchesPrefix: (prefix, key) => likePrefixToRegExp(prefix).test(key) },
+  'sorts keys by UTF-16 code units': { compareKeys: (a, b) => (a < b ? -1 : a > b ? 1 : 0) },
+  'treats the prefix of a list as a LIKE pattern': {
+    matchesPrefix: (prefix, key) => likePrefixToRegExp(prefix).test(key),
+  },
 
   // Failures
-  'throws what comes when it is closed': { closedError: () => new TypeError('Cannot read properties of null') },
-  'goes on working when it is closed': { closedError: () => undefined },
+  'throws a TypeError instead of a StoreError after close': {
+    closedError: () => new TypeError('Cannot read properties of null'),
+  },
+  'keeps working after close': { closedError: () => undefined },
   'cannot be closed twice': { closesOnce: true },
   'throws the reason of the signal': { aborted: 'throws the reason' },
-  'says that nothing was done when it was': { aborted: 'acquires, then says none' },
+  'reports the outcome none for an acquire that it applied': { aborted: 'acquires, then says none' },
 }
-
-const noTrace = <Answer>(step: right.KeyTransition<Answer>): right.KeyTransition<Answer> =>
-  step.state.claim === ''
-    ? { ...step, state: { ...right.emptyKeyState(step.state.token), lastEnded: step.state.lastEnded } }
-    : step

@@ -1,11 +1,11 @@
-// Wrong steps that several faults share.
+// Incorrect protocol steps, and helpers to build them, that several deliberate faults share.
 import type { AcquireRequest } from '../../../src/protocol/contract.js'
-import * as right from '../../../src/protocol/protocol.js'
+import * as protocol from '../../../src/protocol/protocol.js'
 import type { StoreBehaviour } from './naive-store.js'
 
-export const { isHeld } = right
+export const { isHeld } = protocol
 
-export type State = right.KeyState
+export type State = protocol.KeyState
 
 export const lostTransition = (state: State) => ({ state, answer: { is: 'lost', reason: 'taken' } }) as const
 export const releasedTransition = (state: State) => ({ state, answer: { is: 'released' }, wake: [''] }) as const
@@ -16,48 +16,52 @@ export const withoutOptions = (request: AcquireRequest): AcquireRequest => ({
   holder: request.holder,
   ttlMs: request.ttlMs,
 })
+/** Whether an acquire by `claim` is a repeat, because that claim already holds the key. */
 export const isRepeat = (state: State, claim: string, nowMs: number) => isHeld(state, nowMs) && state.claim === claim
 
-/** An acquire that goes wrong when the claim holds already. */
+/** Replaces the acquires whose claim already holds the key. All other acquires are correct. */
 export const onRepeatedAcquire =
   (
-    give: (state: State, request: AcquireRequest, nowMs: number) => ReturnType<StoreBehaviour['acquire']>,
+    faultyStep: (state: State, request: AcquireRequest, nowMs: number) => ReturnType<StoreBehaviour['acquire']>,
   ): StoreBehaviour['acquire'] =>
   (state, request, nowMs, rules) =>
-    isRepeat(state, request.claim, nowMs) ? give(state, request, nowMs) : right.acquire(state, request, nowMs, rules)
+    isRepeat(state, request.claim, nowMs)
+      ? faultyStep(state, request, nowMs)
+      : protocol.acquire(state, request, nowMs, rules)
 
 export const regrantUntil = (state: State, request: AcquireRequest, expiresMs: number) =>
   ({ state: { ...state, expiresMs }, answer: { is: 'granted', token: state.token, ttlMs: request.ttlMs } }) as const
 
-/** A renewal of the right claim that sets another expiry. */
+/** A renewal that is correct, except that `getExpiresMs` chooses the new expiry. */
 export const renewsUntil =
-  (until: (state: State, ttlMs: number, nowMs: number) => number): StoreBehaviour['renew'] =>
+  (getExpiresMs: (state: State, ttlMs: number, nowMs: number) => number): StoreBehaviour['renew'] =>
   (state, lease, nowMs) => {
-    const step = right.renew(state, lease, nowMs)
-    if (step.answer.is !== 'renewed') return step
-    return { ...step, state: { ...step.state, expiresMs: until(state, lease.ttlMs, nowMs) } }
+    const transition = protocol.renew(state, lease, nowMs)
+    if (transition.answer.is !== 'renewed') return transition
+    return { ...transition, state: { ...transition.state, expiresMs: getExpiresMs(state, lease.ttlMs, nowMs) } }
   }
 
 /** Replaces the renewals that report a local handover. */
 export const onLocalHandover =
   (
-    give: (
+    faultyStep: (
       state: State,
       lease: Parameters<StoreBehaviour['renew']>[1],
       nowMs: number,
     ) => ReturnType<StoreBehaviour['renew']>,
   ): StoreBehaviour['renew'] =>
   (state, lease, nowMs) =>
-    lease.succeeds === undefined ? right.renew(state, lease, nowMs) : give(state, lease, nowMs)
+    lease.succeeds === undefined ? protocol.renew(state, lease, nowMs) : faultyStep(state, lease, nowMs)
 
 /** Changes the state after a correct acquire. */
 export const afterAcquire =
   (change: (after: State, before: State, request: AcquireRequest, nowMs: number) => State): StoreBehaviour['acquire'] =>
   (state, request, nowMs, rules) => {
-    const step = right.acquire(state, request, nowMs, rules)
-    return { ...step, state: change(step.state, state, request, nowMs) }
+    const transition = protocol.acquire(state, request, nowMs, rules)
+    return { ...transition, state: change(transition.state, state, request, nowMs) }
   }
 
+/** Forgets which claims were released or withdrawn. */
 export const forgetEnded = (state: State): State => ({ ...state, ended: [], lastEnded: '' })
 
 /** Renews without comparing the claim. */
@@ -71,14 +75,14 @@ export const releasesAnyClaim: StoreBehaviour['release'] = (state) => releasedTr
 export const withdrawsNothing: StoreBehaviour['withdraw'] = (state) => ({ state, answer: undefined })
 
 export const withdrawsLikeRelease: StoreBehaviour['withdraw'] = (state, claim, nowMs) => {
-  const step = right.release(state, claim, nowMs)
-  return { ...step, state: forgetEnded(step.state), answer: undefined }
+  const transition = protocol.release(state, claim, nowMs)
+  return { ...transition, state: forgetEnded(transition.state), answer: undefined }
 }
 
 export const resetsTokenWhenFree: StoreBehaviour['read'] = (state, nowMs) =>
   isHeld(state, nowMs) ? state : { ...state, token: 0 }
 
-/** SQL's LIKE, as SQLite and MySQL have it: `%` and `_` are patterns, and case does not count. */
+/** Matches as LIKE does in SQLite and MySQL: `%` and `_` are wildcards, and case is ignored. */
 export function likePrefixToRegExp(prefix: string): RegExp {
   const pattern = prefix
     .replace(/[.*+?^${}()|[\]\\]/g, '\\$&')

@@ -3,27 +3,27 @@
 import type { Clock } from '../../../src/core/clock.js'
 import { StoreError } from '../../../src/core/errors.js'
 import type { LeaseRecord, LeaseStore, RenewOutcome, RenewRequest } from '../../../src/protocol/contract.js'
-import * as right from '../../../src/protocol/protocol.js'
+import * as protocol from '../../../src/protocol/protocol.js'
 import { memoryCapabilities } from '../../../src/stores/memory/index.js'
 import { Watcher } from '../../../src/stores/shared/watches/watcher.js'
 import { type ConformanceTarget, VirtualClock } from '../../../src/testing/index.js'
 
 /** The replaceable parts of the store. */
 export interface StoreBehaviour {
-  acquire: typeof right.acquire
-  renew: typeof right.renew
-  release: typeof right.release
-  withdraw: typeof right.withdraw
-  revoke: typeof right.revoke
-  record: typeof right.record
-  mayBeFree: typeof right.mayBeFree
-  nextToken: right.StoreRules['nextToken']
+  acquire: typeof protocol.acquire
+  renew: typeof protocol.renew
+  release: typeof protocol.release
+  withdraw: typeof protocol.withdraw
+  revoke: typeof protocol.revoke
+  record: typeof protocol.record
+  mayBeFree: typeof protocol.mayBeFree
+  nextToken: protocol.StoreRules['nextToken']
   /** Whether the token after each grant is reserved for a local handover. */
   reservesTokens: boolean
   /** Changes the state of a key whenever it is read. */
-  read(state: right.KeyState, nowMs: number): right.KeyState
+  read(state: protocol.KeyState, nowMs: number): protocol.KeyState
   /** Changes the state of a key when it is listed. */
-  list(state: right.KeyState, nowMs: number): right.KeyState
+  list(state: protocol.KeyState, nowMs: number): protocol.KeyState
   /** The name under which a key is kept. */
   storedName(key: string): string
   /** Internal names that the store occupies when it grants a key. */
@@ -41,7 +41,7 @@ export interface StoreBehaviour {
   /** Changes each answer before the caller gets it. */
   answer(value: object): object
   /** Which keys are pruned, and which token is remembered for them. */
-  isForgettable: typeof right.isForgettable
+  isForgettable: typeof protocol.isForgettable
   tokenAfterPruning(token: number): number
   /** Whether a new watch of a free key gets a wake-up. */
   wakesAtStart: boolean
@@ -58,8 +58,8 @@ export interface StoreBehaviour {
 }
 
 export const correctBehaviour: StoreBehaviour = {
-  ...right,
-  nextToken: right.counterToken,
+  ...protocol,
+  nextToken: protocol.counterToken,
   reservesTokens: true,
   read: (state) => state,
   list: (state) => state,
@@ -81,57 +81,64 @@ export const correctBehaviour: StoreBehaviour = {
   wrap: () => ({}),
 }
 
-interface Data {
-  readonly states: Map<string, right.KeyState>
+/** The database. All handles of a store use the same one, unless `shared` is false. */
+interface Database {
+  readonly states: Map<string, protocol.KeyState>
+  /** The stored name of the key that each watcher watches. */
   readonly watchers: Map<Watcher, string>
+  /** The highest token of any pruned key. The tokens of an unknown key start above it. */
   prunedToken: number
 }
 
-const emptyData = (): Data => ({ states: new Map(), watchers: new Map(), prunedToken: 0 })
+const emptyDatabase = (): Database => ({ states: new Map(), watchers: new Map(), prunedToken: 0 })
 
-/** A target for the suite: a store with these behaviour, in virtual time. */
+/** Creates a target for the conformance suite: a store with this behaviour, in virtual time. */
 export function createNaiveTarget(behaviour: StoreBehaviour): ConformanceTarget {
   const clock = new VirtualClock()
-  const data = emptyData()
+  const database = emptyDatabase()
   return {
-    store: naiveStore(behaviour, clock, data),
+    store: naiveStore(behaviour, clock, database),
     passMs: (ms) => clock.advance(ms),
-    open: () => naiveStore(behaviour, clock, behaviour.shared ? data : emptyData()),
+    open: () => naiveStore(behaviour, clock, behaviour.shared ? database : emptyDatabase()),
     prune() {
-      for (const [name, state] of data.states) {
+      for (const [name, state] of database.states) {
         if (!behaviour.isForgettable(state, clock.monoMs())) continue
-        data.prunedToken = Math.max(data.prunedToken, behaviour.tokenAfterPruning(state.token))
-        data.states.delete(name)
+        database.prunedToken = Math.max(database.prunedToken, behaviour.tokenAfterPruning(state.token))
+        database.states.delete(name)
       }
     },
   }
 }
 
-function naiveStore(behaviour: StoreBehaviour, clock: Clock, data: Data): LeaseStore {
-  const rules: right.StoreRules = {
+function naiveStore(behaviour: StoreBehaviour, clock: Clock, database: Database): LeaseStore {
+  const rules: protocol.StoreRules = {
     nextToken: behaviour.nextToken,
-    endedRetentionMs: right.ENDED_RETENTION_MS,
+    endedRetentionMs: protocol.ENDED_RETENTION_MS,
     localHandover: behaviour.reservesTokens,
   }
   const closing = new AbortController()
   let closed = false
 
   const read = (name: string) =>
-    behaviour.read(data.states.get(name) ?? right.emptyKeyState(data.prunedToken), clock.monoMs())
+    behaviour.read(database.states.get(name) ?? protocol.emptyKeyState(database.prunedToken), clock.monoMs())
 
-  async function step<Answer>(
+  /** Reads a key's state, applies one transition, writes the new state and wakes the watchers. */
+  async function applyTransition<Answer>(
     operation: string,
     key: string,
-    run: (state: right.KeyState, nowMs: number) => right.KeyTransition<Answer>,
+    transition: (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>,
   ): Promise<Answer> {
     const error = closed ? behaviour.closedError() : undefined
     if (error !== undefined) throw error
+
     const name = behaviour.storedName(key)
-    const { state, answer, wake } = run(read(name), clock.monoMs())
+    const { state, answer, wake } = transition(read(name), clock.monoMs())
     if (behaviour.readsThenWrites) await Promise.resolve()
-    data.states.set(name, state)
-    for (const [watcher, watched] of data.watchers) {
-      if (watched === name && wake?.some((claim) => behaviour.wakes(claim, watcher.claim, operation))) watcher.wake()
+    database.states.set(name, state)
+
+    for (const [watcher, watchedName] of database.watchers) {
+      if (watchedName === name && wake?.some((claim) => behaviour.wakes(claim, watcher.claim, operation)))
+        watcher.wake()
     }
     return (typeof answer === 'object' && answer !== null ? behaviour.answer(answer) : answer) as Answer
   }
@@ -143,43 +150,48 @@ function naiveStore(behaviour: StoreBehaviour, clock: Clock, data: Data): LeaseS
     async acquire(request, call) {
       const aborted = call?.signal?.aborted === true
       if (aborted && behaviour.aborted === 'throws the reason') throw call.signal?.reason
-      const answer = await step('acquire', request.key, (state, nowMs) =>
+      const answer = await applyTransition('acquire', request.key, (state, nowMs) =>
         behaviour.acquire(state, request, nowMs, rules),
       )
-      if (answer.is === 'granted') for (const name of behaviour.internalNames(request.key)) data.states.set(name, taken)
+      if (answer.is === 'granted')
+        for (const name of behaviour.internalNames(request.key)) database.states.set(name, HELD_FOREVER)
       if (aborted && behaviour.aborted !== 'acquires') throw new StoreError('aborted', { outcome: 'none' })
       return answer
     },
     renew: (leases) =>
       behaviour.renewMany(leases, (lease) =>
-        step('renew', lease.key, (state, nowMs) => behaviour.renew(state, lease, nowMs)),
+        applyTransition('renew', lease.key, (state, nowMs) => behaviour.renew(state, lease, nowMs)),
       ),
-    release: ({ key, claim }) => step('release', key, (state, nowMs) => behaviour.release(state, claim, nowMs)),
-    withdraw: (key, claim) => step('withdraw', key, (state, nowMs) => behaviour.withdraw(state, claim, nowMs, rules)),
-    inspect: (key) => step('inspect', key, (state, nowMs) => ({ state, answer: behaviour.record(key, state, nowMs) })),
+    release: ({ key, claim }) =>
+      applyTransition('release', key, (state, nowMs) => behaviour.release(state, claim, nowMs)),
+    withdraw: (key, claim) =>
+      applyTransition('withdraw', key, (state, nowMs) => behaviour.withdraw(state, claim, nowMs, rules)),
+    inspect: (key) =>
+      applyTransition('inspect', key, (state, nowMs) => ({ state, answer: behaviour.record(key, state, nowMs) })),
     async *list({ prefix = '', free = false } = {}) {
       const error = closed ? behaviour.closedError() : undefined
       if (error !== undefined) throw error
-      const keys = [...data.states.keys()]
+
+      const keys = [...database.states.keys()]
         .filter((key) => behaviour.matchesPrefix(prefix, key))
         .sort(behaviour.compareKeys)
       for (const key of keys) {
-        data.states.set(key, behaviour.list(read(key), clock.monoMs()))
+        database.states.set(key, behaviour.list(read(key), clock.monoMs()))
         const record = behaviour.record(key, read(key), clock.monoMs())
-        const listed = record !== null && (free || record.state === 'held' || record.waiters.length > 0)
-        if (listed) yield behaviour.answer(record) as LeaseRecord
+        const isListed = record !== null && (free || record.state === 'held' || record.waiters.length > 0)
+        if (isListed) yield behaviour.answer(record) as LeaseRecord
       }
     },
     revoke: (key, { force = false } = {}) =>
-      step<LeaseRecord | null>('revoke', key, (state, nowMs) => {
+      applyTransition<LeaseRecord | null>('revoke', key, (state, nowMs) => {
         const next = behaviour.revoke(state, force, nowMs, rules)
         return { ...next, answer: next.answer ? behaviour.record(key, state, nowMs) : null }
       }),
     watch(key, { claim, signal }) {
       const name = behaviour.storedName(key)
-      const until = behaviour.watchEnds === 'never' ? new AbortController().signal : signal
-      const watcher: Watcher = new Watcher(claim, until, () => data.watchers.delete(watcher))
-      data.watchers.set(watcher, name)
+      const stopSignal = behaviour.watchEnds === 'never' ? new AbortController().signal : signal
+      const watcher: Watcher = new Watcher(claim, stopSignal, () => database.watchers.delete(watcher))
+      database.watchers.set(watcher, name)
       if (behaviour.watchEnds === 'at abort or close') {
         if (closed) watcher.end()
         closing.signal.addEventListener('abort', watcher.end)
@@ -196,5 +208,10 @@ function naiveStore(behaviour: StoreBehaviour, clock: Clock, data: Data): LeaseS
   return { ...store, ...behaviour.wrap(store) }
 }
 
-/** The state under an internal name. A user's key with that name appears to be held for ever. */
-const taken: right.KeyState = { ...right.emptyKeyState(1), claim: 'own', changes: 1, expiresMs: Number.MAX_VALUE }
+/** The state under an internal name. A user's key with that name appears to be held forever. */
+const HELD_FOREVER: protocol.KeyState = {
+  ...protocol.emptyKeyState(1),
+  claim: 'own',
+  changes: 1,
+  expiresMs: Number.MAX_VALUE,
+}

@@ -1,4 +1,5 @@
-// The suite under node's own test runner, from the built package. That it runs under vitest, the other tests here show.
+// `runConformance` and `checkConformance` must work with any test runner. Two tests run the suite from the built
+// package under node:test. The stores' own conformance tests show that it runs under Vitest.
 import { execFile } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { describe, expect, it } from 'vitest'
@@ -7,7 +8,7 @@ import { correctBehaviour, createNaiveTarget } from './naive-store.js'
 
 const program = fileURLToPath(new URL('./with-node-test.mjs', import.meta.url))
 
-function run(...args: string[]): Promise<{ code: unknown; output: string }> {
+function runUnderNodeTest(...args: string[]): Promise<{ code: unknown; output: string }> {
   return new Promise((resolve) => {
     execFile(process.execPath, ['--test-reporter=tap', program, ...args], (error, stdout, stderr) => {
       resolve({ code: error === null ? 0 : error.code, output: stdout + stderr })
@@ -15,8 +16,8 @@ function run(...args: string[]): Promise<{ code: unknown; output: string }> {
   })
 }
 
-/** The functions that `runConformance` passes to a runner's `it`. */
-function declaredTests(cases: typeof conformance) {
+/** Returns the functions that `runConformance` passes to a runner's `it`, for a target without `open` and `prune`. */
+function collectTestFunctions(cases: typeof conformance) {
   const tests: Parameters<ConformanceRunner['it']>[1][] = []
   runConformance({
     describe: (_, declare) => declare(),
@@ -32,23 +33,29 @@ function declaredTests(cases: typeof conformance) {
 }
 
 describe('runConformance', () => {
-  it('runs under node:test, and skips what the target cannot be asked for', async () => {
-    const { code, output } = await run()
-    const skipped = conformance.filter((one) => one.needs?.some((need) => need === 'open' || need === 'prune')).length
-    expect(output).toContain(`# pass ${conformance.length - skipped}\n`)
-    expect(output).toContain(`# skipped ${skipped}\n`)
-    expect([code, output.includes('# fail 0\n')]).toEqual([0, true])
+  it('under node:test, a correct store passes, and cases that need a missing open or prune are skipped', async () => {
+    const { code, output } = await runUnderNodeTest()
+
+    const skippedCount = conformance.filter(({ needs }) =>
+      needs?.some((need) => need === 'open' || need === 'prune'),
+    ).length
+    expect(output).toContain(`# pass ${conformance.length - skippedCount}\n`)
+    expect(output).toContain(`# skipped ${skippedCount}\n`)
+    expect(output).toContain('# fail 0\n')
+    expect(code).toBe(0)
   })
 
-  it('fails under node:test when the store is wrong', async () => {
-    const { code, output } = await run('broken')
+  it('under node:test, a store that accepts every renewal fails the run, with the case and the reason', async () => {
+    const { code, output } = await runUnderNodeTest('broken')
+
     expect(code).toBe(1)
     expect(output).toMatch(/not ok \d+ - G4-no-renewal-after-expiry/)
     expect(output).toMatch(/the renewal of claim a should be lost \(expired\)/)
   })
 
-  it('declares tests without a parameter, which Jest and Mocha would take for a callback to wait for', async () => {
-    const tests = declaredTests(conformance)
+  it('the test functions have no parameter, which Jest and Mocha would treat as a done callback', async () => {
+    const tests = collectTestFunctions(conformance)
+
     expect(new Set(tests.map((test) => test.length))).toEqual(new Set([0]))
     for (const test of tests) await test()
   })
@@ -56,23 +63,26 @@ describe('runConformance', () => {
   it.each([
     ['an object, as in node:test', {}],
     ['a function, as in Vitest', () => {}],
-  ])('marks a case that does not apply as skipped if the context is %s', async (_, context) => {
-    const reasons: string[] = []
-    const [test] = declaredTests(conformance.filter(({ needs }) => needs?.includes('open')))
-    await test?.(Object.assign(context, { skip: (reason: string) => reasons.push(reason) }))
-    expect(reasons).toEqual(['does not apply: the target is missing open'])
+  ])('a case that does not apply is skipped if the test context is %s', async (_, context) => {
+    const skipReasons: string[] = []
+    const [test] = collectTestFunctions(conformance.filter(({ needs }) => needs?.includes('open')))
+
+    await test?.(Object.assign(context, { skip: (reason: string) => skipReasons.push(reason) }))
+
+    expect(skipReasons).toEqual(['does not apply: the target is missing open'])
   })
 })
 
 describe('checkConformance', () => {
-  it('checkConformance returns the result of each case, and never rejects', async () => {
-    const { open: _, prune: __, ...poor } = createNaiveTarget(correctBehaviour)
+  it('checkConformance reports inapplicable cases and a failing factory as results, instead of rejecting', async () => {
+    const { open: _, prune: __, ...minimalTarget } = createNaiveTarget(correctBehaviour)
     const results = await checkConformance(
-      () => poor,
-      conformance.filter((one) => one.needs?.includes('prune')),
+      () => minimalTarget,
+      conformance.filter(({ needs }) => needs?.includes('prune')),
     )
     expect(new Set(results.map(({ outcome }) => outcome))).toEqual(new Set(['not applicable']))
-    const [first] = await checkConformance(() => Promise.reject(new Error('no server')), conformance.slice(0, 1))
-    expect(first).toMatchObject({ outcome: 'failed', error: { message: 'no server' } })
+
+    const [result] = await checkConformance(() => Promise.reject(new Error('no server')), conformance.slice(0, 1))
+    expect(result).toMatchObject({ outcome: 'failed', error: { message: 'no server' } })
   })
 })

@@ -1,18 +1,20 @@
-// Starts conformance cases one after the other, and lets them wait side by side. If dozens start in the same instant,
+// Starts conformance cases one after the other, and lets them wait concurrently. If dozens start in the same instant,
 // each request queues behind those of all other cases. On a busy machine, a call then times out or a lease expires.
 import type { ConformanceFactory } from '../../../src/testing/index.js'
 
 /** A case starts when the previous one has begun its first wait, or has ended. So a slow machine starts them slowly. */
 export function withStaggeredStarts(create: ConformanceFactory): ConformanceFactory {
-  let latest: Promise<void> = Promise.resolve()
+  let nextMayStart: Promise<void> = Promise.resolve()
   return async () => {
     const target = await create()
-    const previous = latest
+
+    const mayStart = nextMayStart
     let startNext = (): void => {}
-    latest = new Promise((resolve) => {
+    nextMayStart = new Promise((resolve) => {
       startNext = resolve
     })
-    await previous
+
+    await mayStart
     return {
       ...target,
       passMs(ms) {

@@ -7,20 +7,20 @@ import type { Mutation } from './mutations.js'
 import { applyPatches, BUILT_MODULES_FOLDER, type Patches } from './patches.js'
 
 const root = join(dirname(fileURLToPath(import.meta.url)), '../../..')
-const mutants = join(root, '.cache/mutants')
+const mutantsFolder = join(root, '.cache/mutants')
 
 /** The result of a mutant's simulation. */
 export interface MutantResult {
-  /** The guarantees found broken, in the first run that broke any. */
+  /** The guarantees that the first failing run violated. */
   readonly broken: readonly string[]
-  /** The number of runs until the first violation, or of all runs. */
+  /** The number of runs up to the first violation, or of all runs if there was none. */
   readonly runs: number
   readonly output: string
 }
 
 /** Writes the mutant's files and returns their folder. */
 export function makeMutant(mutation: Patches): string {
-  const folder = join(mutants, mutation.name)
+  const folder = join(mutantsFolder, mutation.name)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
   cpSync(BUILT_MODULES_FOLDER, folder, { recursive: true })
@@ -32,13 +32,15 @@ export function makeMutant(mutation: Patches): string {
 export function runMutant(mutation: Mutation): Promise<MutantResult> {
   const folder = pathToFileURL(`${makeMutant(mutation)}/`).href
   const args = ['--dist', folder, '--scenario', mutation.scenario, '--runs', String(mutation.seeds)]
+
   return new Promise((resolve, reject) => {
     const child = spawn(
       process.execPath,
       [join(root, 'scripts/sim.mjs'), ...args, '--jobs', '1', '--first', '--no-shrink', '--quiet'],
-      // A mutant may well loop for ever.
+      // A mutant may loop forever.
       { stdio: ['ignore', 'pipe', 'pipe'], timeout: 120_000, killSignal: 'SIGKILL' },
     )
+
     let output = ''
     for (const stream of [child.stdout, child.stderr]) stream.on('data', (text) => (output += text))
     child.on('error', reject)

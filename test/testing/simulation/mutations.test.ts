@@ -7,33 +7,34 @@ import { mutations } from './mutations.js'
 
 const SOAK = process.env.HOLDFAST_SOAK === '1'
 
-/** Far more than it takes: each mutant has a limit of its own. */
-const SLOWEST_MS = 900_000
+/** Far longer than all mutants need. `runMutant` also limits the time of each one. */
+const ALL_MUTANTS_TIMEOUT_MS = 900_000
 
 if (SOAK)
-  describe('with this guard taken away, the simulation finds a violation', () => {
+  describe('with this guard removed, the simulation finds a violation', () => {
     const results = new Map<string, MutantResult | Error>()
 
     beforeAll(async () => {
-      const left = [...mutations]
-      const work = async () => {
-        for (let mutation = left.shift(); mutation !== undefined; mutation = left.shift())
+      const remaining = [...mutations]
+      const runWorker = async () => {
+        for (let mutation = remaining.shift(); mutation !== undefined; mutation = remaining.shift())
           results.set(mutation.name, await runMutant(mutation).catch((error: Error) => error))
       }
-      await Promise.all(Array.from({ length: Math.min(4, availableParallelism()) }, work))
-    }, SLOWEST_MS)
+      await Promise.all(Array.from({ length: Math.min(4, availableParallelism()) }, runWorker))
+    }, ALL_MUTANTS_TIMEOUT_MS)
 
     it.each(mutations)('$name: $guard', ({ name, expects, seeds }) => {
       const result = results.get(name)
       if (result === undefined || result instanceof Error) throw result ?? new Error(`${name} was not run`)
-      const found = result.broken.filter((guarantee) => expects.includes(guarantee))
+
+      const expectedViolations = result.broken.filter((guarantee) => expects.includes(guarantee))
       expect(
-        found,
-        `${expects.join(' or ')} within ${seeds} seeds; the simulation said:\n${result.output}`,
+        expectedViolations,
+        `${expects.join(' or ')} within ${seeds} seeds; the simulation printed:\n${result.output}`,
       ).not.toEqual([])
     })
   })
 
-it('names are unique', () => {
+it('every mutation has a unique name', () => {
   expect(new Set(mutations.map(({ name }) => name)).size).toBe(mutations.length)
 })

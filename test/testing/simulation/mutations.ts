@@ -14,11 +14,11 @@ import { workMutations } from './mutations/work.js'
 
 export interface Mutation {
   readonly name: string
-  /** What the guard is for. */
+  /** What the guard ensures. It appears in the title of the test. */
   readonly guard: string
   /** The built file, below `build/modules/`. */
   readonly file: string
-  /** Occurs exactly once in the file. */
+  /** The text to replace, which must occur exactly once in the file. */
   readonly find: string
   readonly replace: string
   /** A second patch, for a guard that another guard backs up. */
@@ -26,7 +26,7 @@ export interface Mutation {
   readonly scenario: ScenarioName
   /** The number of seeds within which the violation must be found. */
   readonly seeds: number
-  /** The guarantees whose violation counts as finding it. */
+  /** The simulation must report a violation of at least one of these guarantees. See docs/guarantees.md. */
   readonly expects: readonly string[]
 }
 

@@ -12,9 +12,8 @@ export type Patches = Pick<Mutation, 'name' | 'file' | 'find' | 'replace' | 'als
 export function applyPatches({ name, file, find, replace, also }: Patches): Map<string, string> {
   const files = new Map<string, string>()
   for (const patch of [{ file, find, replace }, ...(also === undefined ? [] : [also])]) {
-    const parts = (files.get(patch.file) ?? readFileSync(join(BUILT_MODULES_FOLDER, patch.file), 'utf8')).split(
-      patch.find,
-    )
+    const text = files.get(patch.file) ?? readFileSync(join(BUILT_MODULES_FOLDER, patch.file), 'utf8')
+    const parts = text.split(patch.find)
     if (parts.length !== 2) throw new Error(`${name}: its text occurs ${parts.length - 1} times in ${patch.file}`)
     files.set(patch.file, parts.join(patch.replace))
   }

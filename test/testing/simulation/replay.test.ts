@@ -1,5 +1,5 @@
-// The same seed gives the same history on every version of Node: the newer one, from the tests' folder of clients, draws the
-// same fingerprint; and a failing run is made short.
+// A seed must give the same history on every version of Node. Each test runs one seed in this process and under the
+// newer Node from test/clients, and compares the fingerprints of the two histories.
 import { execFileSync } from 'node:child_process'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -7,16 +7,18 @@ import { simulate } from 'holdfast/testing'
 import { describe, expect, it } from 'vitest'
 import { fingerprint } from '../../../src/testing/simulation/report.js'
 
-const here = dirname(fileURLToPath(import.meta.url))
-const newerNode = join(here, '../../clients/node_modules/.bin/node')
-const sim = join(here, '../../../scripts/sim.mjs')
+const thisFolder = dirname(fileURLToPath(import.meta.url))
+const newerNode = join(thisFolder, '../../clients/node_modules/.bin/node')
+const simScript = join(thisFolder, '../../../scripts/sim.mjs')
 
 describe('replay', () => {
   it.each([3, 9, 16, 17])('seed %d gives the same history under a newer Node', async (seed) => {
-    const version = execFileSync(newerNode, ['--version'], { encoding: 'utf8' })
-    expect(version.trim()).not.toBe(process.version)
-    const output = execFileSync(newerNode, [sim, '--seed', String(seed), '--quiet'], { encoding: 'utf8' })
+    const newerVersion = execFileSync(newerNode, ['--version'], { encoding: 'utf8' })
+    expect(newerVersion.trim()).not.toBe(process.version)
+
+    const output = execFileSync(newerNode, [simScript, '--seed', String(seed), '--quiet'], { encoding: 'utf8' })
     const { history } = await simulate({ seed })
+
     expect(output).toContain(`fingerprint ${fingerprint(history)}`)
   })
 })

@@ -14,7 +14,7 @@ it.each<[ScenarioName, number]>([
   ['succession', 700_267],
   ['limit', 700_330],
   ['limit', 700_334],
-  // Waiters are queued behind a release or a single attempt that awaits a lost answer.
+  // Waiters are queued behind a release or a single attempt whose response was lost.
   ['handover', 700_011],
   ['force', 700_023],
   ['store-restart', 700_098],
@@ -25,8 +25,8 @@ it.each<[ScenarioName, number]>([
   ['store-amnesia', 700_291],
   ['handover', 700_271],
   ['pauses', 700_327],
-  // A grant is revoked while its caller awaits the lost answer.
+  // A grant is revoked while its caller waits for the response, which was lost.
   ['operator', 700_099],
-])('the scenario %s with the seed %i breaks no guarantee', async (scenario, seed) => {
+])('the %s scenario with seed %i violates no guarantee', async (scenario, seed) => {
   expect((await simulate({ seed, scenario })).violations).toEqual([])
 })

@@ -1,14 +1,14 @@
-// The guards behind G5: the holder stops in time.
+// Mutations of the guards behind G5, the local deadline: a holder stops before its lease expires in the store.
 import type { Mutation } from '../mutations.js'
 
-const lease = 'client/lease-handle.js'
-const loop = 'client/acquire-loop.js'
+const LEASE_HANDLE_FILE = 'client/lease-handle.js'
+const ACQUIRE_LOOP_FILE = 'client/acquire-loop.js'
 
 export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'grant-counted-from-the-reply',
     guard: 'the deadline counts from when the answered request was sent',
-    file: loop,
+    file: ACQUIRE_LOOP_FILE,
     find: 'token, sentMs, receivedMs, ttlMs };',
     replace: 'token, sentMs: receivedMs, receivedMs, ttlMs };',
     scenario: 'one-way',
@@ -18,7 +18,7 @@ export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'renewal-counted-from-the-reply',
     guard: 'the deadline after a renewal counts from when the renewal was sent',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'onRenewal(outcome, sentMs) {',
     replace: 'onRenewal(outcome, sentMs) { sentMs = this.#context.timeline.now();',
     scenario: 'one-way',
@@ -28,7 +28,7 @@ export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'no-margin',
     guard: 'the margin absorbs the drift of clocks',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'this.expiresMs = sentMs + acquisition.ttlMs;',
     replace: 'this.expiresMs = sentMs + acquisition.ttlMs + settings.marginMs;',
     scenario: 'drift',
@@ -38,7 +38,7 @@ export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'no-margin-after-renewal',
     guard: 'the margin absorbs the drift of clocks, also after a renewal',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'sentMs + Math.min(settings.ttlMs',
     replace: 'sentMs + settings.marginMs + Math.min(settings.ttlMs',
     scenario: 'drift',
@@ -48,7 +48,7 @@ export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'getter-ignores-the-deadline',
     guard: 'every getter of a lease checks the deadline first',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'get held() {\n        this.#loseIfOverdue();',
     replace: 'get held() {',
     scenario: 'pauses',
@@ -58,7 +58,7 @@ export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'no-alarm-at-the-deadline',
     guard: 'the abort event is dispatched at the deadline',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'Math.min(this.#endsAtMs, this.#nextRenewalAtMs)',
     replace: 'this.#nextRenewalAtMs',
     scenario: 'lossy',
@@ -67,7 +67,7 @@ export const deadlineMutations: readonly Mutation[] = [
   },
   {
     name: 'sleep-not-counted',
-    guard: 'the wall clock counts what the monotonic clock sleeps through',
+    guard: 'the wall clock reveals a sleep of the machine that the monotonic clock misses',
     file: 'core/timeline.js',
     find: 'this.#skippedMs += jumpMs;',
     replace: ';',
@@ -88,7 +88,7 @@ export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'no-clock-checks',
     guard: 'the clocks are checked regularly while a lease is held',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'context.alarms.startClockChecks(settings.marginMs / 2, receivedMs);',
     replace: '',
     scenario: 'sleep-and-steps',
@@ -98,7 +98,7 @@ export const deadlineMutations: readonly Mutation[] = [
   {
     name: 'late-renewal-revives',
     guard: 'a lease stays lost even if a renewal is confirmed later',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: "outcome.is === 'renewed')\n            this.#withdrawAtExpiry();",
     replace: "outcome.is === 'renewed')\n            this.#state = 'held';",
     scenario: 'one-way',
@@ -107,12 +107,12 @@ export const deadlineMutations: readonly Mutation[] = [
   },
   {
     name: 'renewal-sent-before-the-deadline-is-compared',
-    guard: 'a lease that is over is not renewed',
-    file: lease,
+    guard: 'a lease that is past its deadline is not renewed',
+    file: LEASE_HANDLE_FILE,
     find: 'return this.held ? {',
     replace: 'return true ? {',
     also: {
-      file: lease,
+      file: LEASE_HANDLE_FILE,
       find: '#onAlarm() {\n        const nowMs = this.#loseIfOverdue();',
       replace:
         '#onAlarm() { const nowMs = this.#context.timeline.now(); if (nowMs < this.#nextRenewalAtMs) this.#loseIfOverdue();',

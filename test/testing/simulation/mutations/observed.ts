@@ -1,10 +1,11 @@
-// The guards of observed expiry behind G1 and G2.
+// Mutations of the guards behind G1 (mutual exclusion) and G2 (increasing tokens) in stores that have no clock. There,
+// each waiting client observes the holder's heartbeats, and measures the TTL itself.
 import type { Mutation } from '../mutations.js'
 
 export const observedExpiryMutations: readonly Mutation[] = [
   {
     name: 'old-heartbeat-counts',
-    guard: 'a heartbeat begins the wait anew',
+    guard: 'a new heartbeat restarts the wait for the expiry',
     file: 'stores/shared/versioned/heartbeat-tracker.js',
     find: 'previous?.beat === beat ? previous.firstSeenAtMs : nowMs',
     replace: 'previous?.firstSeenAtMs ?? nowMs',
@@ -25,7 +26,7 @@ export const observedExpiryMutations: readonly Mutation[] = [
   {
     // Breaks a simulated server, so it tests the simulation rather than the library.
     name: 'written-over-any-version',
-    guard: 'a write is over the version that was read, however late it arrives',
+    guard: 'a write succeeds only on the version that was read, however late it arrives',
     file: 'testing/versioned-register.js',
     find: 'if (this.#records.get(key)?.version !== over?.version)\n            return undefined;',
     replace: '',
@@ -35,7 +36,7 @@ export const observedExpiryMutations: readonly Mutation[] = [
   },
   {
     name: 'ttl-of-the-grant-only',
-    guard: 'a record says how long its last heartbeat is good for, however long the grant was',
+    guard: 'a record has the TTL of its last heartbeat, whatever the TTL of the grant was',
     file: 'stores/shared/versioned/state.js',
     find: 'Math.ceil(Math.round((state.expiresMs - now.monoMs) * 1e3) / 1e3)',
     replace: '(previous === undefined ? Math.ceil(state.expiresMs - now.monoMs) : previous.ttlMs / 2)',
@@ -45,7 +46,7 @@ export const observedExpiryMutations: readonly Mutation[] = [
   },
   {
     name: 'transitions-count-other-holders-only',
-    guard: 'leaseTransitions goes up at every grant, also to the same holder',
+    guard: 'leaseTransitions increases at every grant, even to the same holder',
     file: 'stores/kubernetes/leases/lease.js',
     find: '(isGrant ? 1 : 0)',
     replace:

@@ -1,16 +1,16 @@
-// The guards behind G6: no orphaned leases.
+// Mutations of the guards behind G6: a lease that no caller holds does not stay in the store as an orphan.
 import type { Mutation } from '../mutations.js'
 
-const lease = 'client/lease-handle.js'
-const loop = 'client/acquire-loop.js'
-const queue = 'client/local-queue.js'
-const protocol = 'protocol/protocol.js'
+const LEASE_HANDLE_FILE = 'client/lease-handle.js'
+const ACQUIRE_LOOP_FILE = 'client/acquire-loop.js'
+const LOCAL_QUEUE_FILE = 'client/local-queue.js'
+const PROTOCOL_FILE = 'protocol/protocol.js'
 
 export const orphanMutations: readonly Mutation[] = [
   {
     name: 'given-up-acquire-not-withdrawn',
-    guard: 'an acquire that was given up is withdrawn',
-    file: loop,
+    guard: 'an abandoned acquire is withdrawn',
+    file: ACQUIRE_LOOP_FILE,
     find: 'if (this.#isAwaitingResponse || claim.pendingAcquires > 0 || claim.isStored)',
     replace: 'if (false)',
     scenario: 'aborts',
@@ -20,7 +20,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'stored-claim-not-withdrawn',
     guard: 'a queued or granted claim is withdrawn even if no request is in flight',
-    file: loop,
+    file: ACQUIRE_LOOP_FILE,
     find: ' || claim.isStored)',
     replace: ')',
     scenario: 'impatient',
@@ -29,8 +29,8 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'lost-lease-not-withdrawn',
-    guard: 'a lease lost with a request unanswered is withdrawn',
-    file: lease,
+    guard: 'a lease that is lost while a request is in flight is withdrawn',
+    file: LEASE_HANDLE_FILE,
     find: 'if (this.claim.pendingAcquires > 0 || this.claim.pendingRenewals > 0)',
     replace: 'if (false)',
     scenario: 'one-way',
@@ -40,7 +40,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'lost-lease-not-withdrawn-at-release',
     guard: 'releasing a lost lease frees the key before its expiry',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'if (mayBeStored || this.#withdrawalAlarm !== undefined)',
     replace: 'if (false)',
     scenario: 'operator',
@@ -49,8 +49,8 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'handover-given-up-forgets-the-old-claim',
-    guard: 'a handover that was given up withdraws both claims',
-    file: loop,
+    guard: 'an abandoned handover withdraws both claims',
+    file: ACQUIRE_LOOP_FILE,
     find: 'this.#withdraw(this.#replacedLease.claim);',
     replace: '',
     scenario: 'impatient',
@@ -59,8 +59,8 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'unconfirmed-release-forgotten',
-    guard: 'a release that was not confirmed goes on in the background',
-    file: lease,
+    guard: 'an unconfirmed release continues in the background',
+    file: LEASE_HANDLE_FILE,
     find: "hadPendingAcquire || result.is === 'unknown'",
     replace: 'hadPendingAcquire',
     scenario: 'slow-replies',
@@ -70,7 +70,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'released-with-an-acquire-in-flight',
     guard: 'a claim with an acquire in flight is withdrawn at its release',
-    file: lease,
+    file: LEASE_HANDLE_FILE,
     find: 'hadPendingAcquire || ',
     replace: '',
     scenario: 'slow-replies',
@@ -80,7 +80,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'handed-over-with-an-acquire-in-flight',
     guard: 'a claim with an acquire in flight is not handed over',
-    file: queue,
+    file: LOCAL_QUEUE_FILE,
     find: 'if (lease.claim.pendingAcquires > 0)',
     replace: 'if (false)',
     scenario: 'slow-replies',
@@ -89,7 +89,7 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'withdrawal-not-repeated',
-    guard: 'a withdrawal is tried until the store confirms it',
+    guard: 'a withdrawal is retried until the store confirms it',
     file: 'client/withdrawals.js',
     find: 'if (nowMs >= giveUpAtMs || this.#context.closed)',
     replace: 'return; if (false)',
@@ -99,8 +99,8 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'revoked-claim-waited-for',
-    guard: 'a claim that was revoked before its grant became known is given up',
-    file: loop,
+    guard: 'a claim that was revoked before the client learned of its grant is abandoned',
+    file: ACQUIRE_LOOP_FILE,
     find: "if (answer.because === 'revoked')",
     replace: 'if (false)',
     scenario: 'operator',
@@ -110,7 +110,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'withdrawn-claims-forgotten',
     guard: 'the store remembers withdrawn claims',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'ended: [...otherTombstones, { claim, untilMs, revoked }] };',
     replace: 'ended: otherTombstones };',
     scenario: 'aborts',
@@ -120,7 +120,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'only-the-last-withdrawn-claim-kept',
     guard: 'the store remembers all withdrawn claims, not only the last',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'ended: [...otherTombstones, { claim, untilMs, revoked }] };',
     replace: 'ended: [{ claim, untilMs, revoked }] };',
     scenario: 'aborts',
@@ -130,7 +130,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'last-holder-forgotten',
     guard: 'the store remembers the last claim that released the key',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'const hasEnded = (state, claim) => state.lastEnded === claim || ',
     replace: 'const hasEnded = (state, claim) => ',
     scenario: 'lossy',
@@ -139,8 +139,8 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'ended-claims-swept-at-once',
-    guard: 'withdrawn claims are remembered for their retention',
-    file: protocol,
+    guard: 'withdrawn claims are remembered for their whole retention period',
+    file: PROTOCOL_FILE,
     find: 'ended.filter((entry) => entry.untilMs > nowMs)',
     replace: 'ended.filter((entry) => entry.untilMs > nowMs + 59000)',
     scenario: 'aborts',
@@ -149,8 +149,8 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'replaced-claim-stays-when-refused',
-    guard: 'the claim that a handover replaces ends, whatever becomes of the new one',
-    file: protocol,
+    guard: 'a handover ends the replaced claim, even if the new claim is refused',
+    file: PROTOCOL_FILE,
     find: 'passTurn(replaces === undefined ? before : endClaim(before, replaces, nowMs), nowMs)',
     replace:
       'passTurn(replaces === undefined || before.claim !== replaces || before.queue.length > 0 ? before : endClaim(before, replaces, nowMs), nowMs)',
@@ -160,7 +160,7 @@ export const orphanMutations: readonly Mutation[] = [
   },
   {
     name: 'partial-list-not-released',
-    guard: 'a list that is not acquired in full is released',
+    guard: 'a list of keys that is only partly acquired is released',
     file: 'client/lease-set.js',
     find: 'lease.releaseUnused()',
     replace: 'lease',

@@ -1,13 +1,14 @@
-// Mutations of the quorum: its majority, its agreement on one token, renewal by a majority, restarted nodes and progress.
+// Mutations of the quorum's guards: the size of a majority, agreement on one token, renewal by a majority, restarted
+// nodes, and progress.
 import type { Mutation } from '../mutations.js'
 
-const vote = 'stores/quorum/leases/vote.js'
+const VOTE_FILE = 'stores/quorum/leases/vote.js'
 
 export const quorumMutations: readonly Mutation[] = [
   {
     name: 'half-is-a-majority',
-    guard: 'two of four nodes are no majority',
-    file: vote,
+    guard: 'two of four nodes are not a majority',
+    file: VOTE_FILE,
     find: 'Math.floor(nodeCount / 2) + 1',
     replace: 'Math.ceil(nodeCount / 2)',
     scenario: 'quorum-even',
@@ -16,8 +17,8 @@ export const quorumMutations: readonly Mutation[] = [
   },
   {
     name: 'no-write-back',
-    guard: 'a token counts only when a majority has answered that very one',
-    file: vote,
+    guard: 'a token is granted only when a majority has returned that same token',
+    file: VOTE_FILE,
     find: "return { is: 'raise', token: highestToken };",
     replace:
       "return { is: 'granted', token: Math.min(...votes.flatMap((one) => (one.is === 'granted' ? [one.granted.token] : []))) };",
@@ -27,8 +28,8 @@ export const quorumMutations: readonly Mutation[] = [
   },
   {
     name: 'one-node-renews',
-    guard: 'a renewal counts when a majority has renewed',
-    file: vote,
+    guard: 'a renewal succeeds only when a majority has renewed',
+    file: VOTE_FILE,
     find: 'if (renewedTtlsMs.length >= majority)',
     replace: 'if (renewedTtlsMs.length >= 1)',
     scenario: 'quorum',
@@ -78,7 +79,7 @@ export const quorumMutations: readonly Mutation[] = [
   {
     name: 'refusal-ignores-pending-votes',
     guard: 'a refusal waits for the pending votes, unless another claim shows a majority',
-    file: vote,
+    file: VOTE_FILE,
     find: '&& !isHeldByAnother(votes, majority);\n        return mustWait',
     replace: '&& refusalCount < blockingCount;\n        return mustWait',
     scenario: 'quorum-split',

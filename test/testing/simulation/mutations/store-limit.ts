@@ -1,10 +1,10 @@
-// The store's guards for keys with several holders.
+// Mutations of the store's guards for keys with several holders. All of them run in the `limit` scenario.
 import type { Mutation } from '../mutations.js'
 
 const guards: readonly Omit<Mutation, 'scenario' | 'seeds'>[] = [
   {
     name: 'limit-one-too-many',
-    guard: 'a request counts itself',
+    guard: 'the requester counts towards the limit',
     file: 'protocol/limit.js',
     find: 'holders.length + 1',
     replace: 'holders.length',
@@ -12,7 +12,7 @@ const guards: readonly Omit<Mutation, 'scenario' | 'seeds'>[] = [
   },
   {
     name: 'limit-of-holders-ignored',
-    guard: 'the limits of the holders count',
+    guard: 'the limits of the current holders are enforced',
     file: 'protocol/limit.js',
     find: 'Math.min(smallestLimit, holder.limit)',
     replace: 'smallestLimit',
@@ -20,7 +20,7 @@ const guards: readonly Omit<Mutation, 'scenario' | 'seeds'>[] = [
   },
   {
     name: 'limit-of-request-ignored',
-    guard: 'the limit of the request counts',
+    guard: 'the limit of the request is enforced',
     file: 'protocol/limit.js',
     find: 'let smallestLimit = limit;',
     replace: 'let smallestLimit = Infinity;',
@@ -52,7 +52,7 @@ const guards: readonly Omit<Mutation, 'scenario' | 'seeds'>[] = [
   },
   {
     name: 'limit-later-waiters-counted',
-    guard: 'the waiters behind a request do not count',
+    guard: 'the waiters behind a request do not count as holders',
     file: 'protocol/limit.js',
     find: 'if (waiter.claim === claim)',
     replace: 'if (false)',
@@ -76,7 +76,7 @@ const guards: readonly Omit<Mutation, 'scenario' | 'seeds'>[] = [
   },
   {
     name: 'limit-holder-never-expires',
-    guard: 'each holder expires after its own ttl',
+    guard: 'each holder expires after its own TTL',
     file: 'protocol/state.js',
     find: 'holder.expiresMs > nowMs',
     replace: 'true',
@@ -84,7 +84,7 @@ const guards: readonly Omit<Mutation, 'scenario' | 'seeds'>[] = [
   },
   {
     name: 'limit-repeat-takes-a-place',
-    guard: 'a holder that repeats its acquire keeps its place and token',
+    guard: 'a holder that repeats its acquire keeps its permit and token',
     file: 'protocol/protocol.js',
     find: 'const existingLease = leaseOf(state, claim, nowMs);',
     replace: 'const existingLease = limit > 1 ? undefined : leaseOf(state, claim, nowMs);',

@@ -1,13 +1,14 @@
-// The guards of the store's protocol behind G1 to G4: one holder, rising tokens, idempotent claims, final expiry.
+// Mutations of the store protocol's guards behind G1 to G4: mutual exclusion, increasing tokens, safe retries and
+// final expiry.
 import type { Mutation } from '../mutations.js'
 
-const protocol = 'protocol/protocol.js'
+const PROTOCOL_FILE = 'protocol/protocol.js'
 
 export const storeMutations: readonly Mutation[] = [
   {
     name: 'no-exclusion',
-    guard: 'a live lease is refused to others',
-    file: protocol,
+    guard: 'a key with an unexpired lease is refused to other claims',
+    file: PROTOCOL_FILE,
     find: 'if (!hasRoom(state, claim, limit, nowMs))',
     replace: 'if (!hasRoom(state, claim, limit, nowMs) && nowMs % 50 < 45)',
     scenario: 'calm',
@@ -16,8 +17,8 @@ export const storeMutations: readonly Mutation[] = [
   },
   {
     name: 'repeat-does-not-extend',
-    guard: 'an acquire that is repeated extends the lease, since the deadline counts from the repeat',
-    file: protocol,
+    guard: 'a repeated acquire extends the lease, since the deadline counts from the repeat',
+    file: PROTOCOL_FILE,
     find: 'Math.max(existingLease.expiresMs, nowMs + ttlMs)',
     replace: 'existingLease.expiresMs',
     scenario: 'drift',
@@ -26,8 +27,8 @@ export const storeMutations: readonly Mutation[] = [
   },
   {
     name: 'repeat-takes-a-new-token',
-    guard: 'an acquire that is repeated keeps its token',
-    file: protocol,
+    guard: 'a repeated acquire keeps its token',
+    file: PROTOCOL_FILE,
     find: 'Math.max(existingLease.token, tokenFloor)',
     replace: 'existingLease.token + 1',
     scenario: 'lossy',
@@ -36,8 +37,8 @@ export const storeMutations: readonly Mutation[] = [
   },
   {
     name: 'repeat-refused',
-    guard: 'an acquire that is repeated by the holder succeeds',
-    file: protocol,
+    guard: 'a repeated acquire by the holder succeeds',
+    file: PROTOCOL_FILE,
     find: 'const existingLease = leaseOf(state, claim, nowMs);',
     replace: 'const existingLease = undefined;',
     scenario: 'lossy',
@@ -47,7 +48,7 @@ export const storeMutations: readonly Mutation[] = [
   {
     name: 'expired-claim-renews',
     guard: 'a claim past its expiry cannot renew',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'const lease = leaseOf(state, claim, nowMs);',
     replace: 'const lease = leaseOf(state, claim, 0);',
     scenario: 'drift',
@@ -56,8 +57,8 @@ export const storeMutations: readonly Mutation[] = [
   },
   {
     name: 'expired-claim-gets-its-token-back',
-    guard: 'a claim that asks again after its expiry gets a new token',
-    file: protocol,
+    guard: 'a claim that acquires again after its expiry gets a new token',
+    file: PROTOCOL_FILE,
     find: 'const token = checkToken(nextToken(state.token, tokenFloor, nowMs, rules));',
     replace:
       'const token = state.claim === claim ? state.token : checkToken(nextToken(state.token, tokenFloor, nowMs, rules));',
@@ -67,7 +68,7 @@ export const storeMutations: readonly Mutation[] = [
   },
   {
     name: 'tokens-restart-after-pruning',
-    guard: 'tokens go on rising when a key has been forgotten',
+    guard: 'tokens keep increasing after a key has been pruned',
     file: 'stores/memory/leases/store.js',
     find: 'unknownKeyTokenFloor = Math.max(unknownKeyTokenFloor, state.token);',
     replace: '',
@@ -77,7 +78,7 @@ export const storeMutations: readonly Mutation[] = [
   },
   {
     name: 'pruned-while-held',
-    guard: 'only keys of which nothing but the token matters are forgotten',
+    guard: 'a key is pruned only if nothing but its token is still needed',
     file: 'stores/memory/leases/store.js',
     find: '|| !protocol.isForgettable(state, nowMs)',
     replace: '',
@@ -98,7 +99,7 @@ export const storeMutations: readonly Mutation[] = [
   {
     name: 'revoke-frees-at-once',
     guard: 'a revoked lease keeps the key until it expires',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'updateLease(nextState, claim, { revoked: true })',
     replace: 'forget(nextState, claim, nowMs, rules, true)',
     scenario: 'operator',
@@ -108,7 +109,7 @@ export const storeMutations: readonly Mutation[] = [
   {
     name: 'revoked-lease-renews',
     guard: 'a revoked lease is not renewed',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'if (lease.revoked)',
     replace: 'if (false)',
     scenario: 'operator',
@@ -118,7 +119,7 @@ export const storeMutations: readonly Mutation[] = [
   {
     name: 'renewal-shortens',
     guard: 'a renewal never shortens the lease',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'last === true ? nowMs + ttlMs : Math.max(lease.expiresMs, nowMs + ttlMs);',
     replace: 'nowMs + ttlMs * 0.7;',
     scenario: 'drift',

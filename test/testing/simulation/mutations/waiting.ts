@@ -1,14 +1,14 @@
-// The guards behind G8: waiting, the store's queue and the local one.
+// Mutations of the guards behind G8, that a waiter gets a free key: polling, the store's queue and the local queue.
 import type { Mutation } from '../mutations.js'
 
-const queue = 'client/local-queue.js'
-const protocol = 'protocol/protocol.js'
+const LOCAL_QUEUE_FILE = 'client/local-queue.js'
+const PROTOCOL_FILE = 'protocol/protocol.js'
 
 export const waitingMutations: readonly Mutation[] = [
   {
     name: 'queue-not-left',
     guard: 'a claim that is withdrawn leaves the queue',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'const nextState = leaveQueue(state, claim);',
     replace: 'const nextState = state;',
     scenario: 'impatient',
@@ -18,7 +18,7 @@ export const waitingMutations: readonly Mutation[] = [
   {
     name: 'turn-never-passes',
     guard: 'a head of the queue that misses its turn loses its place',
-    file: protocol,
+    file: PROTOCOL_FILE,
     find: 'waiter.freshUntilMs > nowMs && !(hasReservationExpired && index === 0)',
     replace: 'true',
     also: { file: 'protocol/limit.js', find: 'if (waiter.freshUntilMs <= nowMs)', replace: 'if (false)' },
@@ -28,7 +28,7 @@ export const waitingMutations: readonly Mutation[] = [
   },
   {
     name: 'never-polls',
-    guard: 'a waiter asks again even without a wake-up',
+    guard: 'a waiter polls even without a wake-up',
     file: 'client/sleeper.js',
     find: 'timeline.now() + ms',
     replace: 'timeline.now() + 1e9',
@@ -48,8 +48,8 @@ export const waitingMutations: readonly Mutation[] = [
   },
   {
     name: 'next-waiter-forgotten',
-    guard: 'when a lease has ended, the next waiter asks the store',
-    file: queue,
+    guard: 'when a lease has ended, the next local waiter sends its acquire',
+    file: LOCAL_QUEUE_FILE,
     find: '!== lease);\n        this.#advanceQueue();',
     replace: '!== lease);',
     scenario: 'handover',
@@ -58,7 +58,7 @@ export const waitingMutations: readonly Mutation[] = [
   },
   {
     name: 'last-come-first-served',
-    guard: 'callers of one process are served in the order in which they asked',
+    guard: 'callers of one process are served first in, first out',
     file: 'core/fifo.js',
     find: 'return this.#first?.value;',
     replace: 'return this.#last?.value;',
@@ -68,7 +68,7 @@ export const waitingMutations: readonly Mutation[] = [
   },
   {
     name: 'keys-not-sorted',
-    guard: 'the keys of a list are taken in sorted order',
+    guard: 'the keys of a list are acquired in sorted order',
     file: 'client/lease-set.js',
     find: '.sort(compareUtf8)',
     replace: '',

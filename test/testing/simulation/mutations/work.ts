@@ -1,10 +1,10 @@
-// The guards behind G7, G10 and the sharing of results: the fence, and outcomes that reach the caller.
+// Mutations of the guards behind G7 (fencing) and G10 (no lost results), including the results that `coalesce` shares.
 import type { Mutation } from '../mutations.js'
 
 export const workMutations: readonly Mutation[] = [
   {
     name: 'loss-kept-quiet',
-    guard: 'a loss that is known by the time of the release rejects',
+    guard: 'hold rejects if the lease is known to be lost by the time of its release',
     file: 'client/client.js',
     find: 'if (lostError !== undefined) {',
     replace: 'if (false) {',
@@ -24,7 +24,7 @@ export const workMutations: readonly Mutation[] = [
   },
   {
     name: 'late-callers-share-a-begun-run',
-    guard: 'a caller that arrives during a run gets the next one',
+    guard: 'a caller of coalesce that arrives during a run gets the result of the next run',
     file: 'client/coalesce.js',
     find: 'closeToNewMembers();\n            for (const member',
     replace: 'for (const member',
@@ -34,7 +34,7 @@ export const workMutations: readonly Mutation[] = [
   },
   {
     name: 'fence-admits-the-stale',
-    guard: 'the fence compares tokens',
+    guard: 'the fence rejects a token below the highest that it has accepted',
     file: 'fence/fence.js',
     find: 'write.token > lastAdmitted.token',
     replace: 'write.token !== lastAdmitted.token',
