@@ -141,8 +141,10 @@ describe('faultyStore', () => {
     store.next('acquire', { duplicateAfterMs: 300 })
     expect(await acquire('a')).toMatchObject({ is: 'granted' })
 
-    // The key changes hands just before the copy arrives.
     await clock.advance(299)
+    expect(store.calls[0]?.applied).toBe(1)
+
+    // The key changes hands just before the copy arrives.
     await innerStore.release({ key: 'k', token: 1, claim: 'a', holder: 'a' })
     await innerStore.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: 10_000 })
     await clock.advance(1)
@@ -210,11 +212,12 @@ describe('faultyStore', () => {
   it('next takes precedence over always, and always over the faults option', async () => {
     const { store, acquire } = setUp({
       faults: ({ operation, count }) =>
-        operation === 'acquire' && count === 4 ? { fail: new Error('from the option') } : undefined,
+        operation === 'acquire' && [1, 2, 4].includes(count) ? { fail: new Error('from the option') } : undefined,
     })
     store.always('acquire', { fail: new Error('from always') })
     store.next('acquire', {}) // an empty fault lets the call succeed
 
+    // The option would fail both of these calls.
     expect(await acquire('a')).toMatchObject({ is: 'granted' })
     await expect(acquire('a')).rejects.toThrow('from always')
 

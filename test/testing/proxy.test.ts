@@ -145,6 +145,7 @@ describe('tcpProxy', () => {
     oldClient.socket.write('a')
     newClient.socket.write('b')
     await waitUntil('both connections are accepted', () => proxy.counts.open === 2)
+    await waitForSeparateRoundTrip(proxy) // without the fault, the data would arrive in this time
     expect(server.received()).toBe('')
     expect(proxy.counts.bytesToServer).toBe(0)
 
