@@ -7,19 +7,20 @@ import { memoryRecords } from '../../src/stores/memory/index.js'
 import { seededRandom, VirtualClock } from '../../src/testing/index.js'
 
 export type Operation = 'begin' | 'extend' | 'finish' | 'withdraw'
-/** What the network does to one call. */
+/** What happens to one call. A lost request or reply never settles, while `refused` fails with no effect. */
 export type NetworkOutcome = 'passes' | 'request lost' | 'reply lost' | 'refused'
 
 export interface OnceFixture {
   readonly clock: VirtualClock
-  /** The records themselves. */
+  /** Direct access to the records, bypassing the simulated network. */
   readonly memory: Records
-  /** The same behind the network. */
+  /** The same records behind the simulated network. */
   readonly remoteRecords: Records
-  /** What happens to the calls to come; default: all pass. */
+  /** Assign this to inject faults. `call` counts the calls of that operation from 1. By default, all calls pass. */
   networkOutcome: (operation: Operation, call: number) => NetworkOutcome
   /** How often each operation was sent. */
   readonly sent: Record<Operation, number>
+  /** Calls `once` on `remoteRecords`, by default with `KEY` and `FINGERPRINT`. */
   run<T>(work: (run: RunInfo) => T | Promise<T>, options?: Partial<OnceOptions<T>>): Promise<T>
 }
 
@@ -30,47 +31,52 @@ export function createOnceFixture(): OnceFixture {
   const clock = new VirtualClock()
   const memory = memoryRecords({ clock })
   const sent = { begin: 0, extend: 0, finish: 0, withdraw: 0 }
-  async function through<T>(operation: Operation, ask: () => Promise<T>): Promise<T> {
-    const fate = world.networkOutcome(operation, ++sent[operation])
-    if (fate === 'refused') throw new StoreError('the server refused', { outcome: 'none' })
-    if (fate === 'request lost') return await new Promise<T>(() => {})
-    const answer = await ask()
-    return fate === 'passes' ? answer : await new Promise<T>(() => {})
+
+  async function sendOverNetwork<T>(operation: Operation, callStore: () => Promise<T>): Promise<T> {
+    const outcome = fixture.networkOutcome(operation, ++sent[operation])
+    if (outcome === 'refused') throw new StoreError('the server refused', { outcome: 'none' })
+    if (outcome === 'request lost') return await new Promise<T>(() => {})
+
+    const response = await callStore()
+    return outcome === 'passes' ? response : await new Promise<T>(() => {})
   }
-  const net: Records = {
+
+  const remoteRecords: Records = {
     ...memory,
-    begin: (request) => through('begin', () => memory.begin(request)),
-    extend: (run, ttlMs, retentionMs) => through('extend', () => memory.extend(run, ttlMs, retentionMs)),
-    finish: (run, end, retentionMs) => through('finish', () => memory.finish(run, end, retentionMs)),
-    withdraw: (run) => through('withdraw', () => memory.withdraw(run)),
+    begin: (request) => sendOverNetwork('begin', () => memory.begin(request)),
+    extend: (run, ttlMs, retentionMs) => sendOverNetwork('extend', () => memory.extend(run, ttlMs, retentionMs)),
+    finish: (run, end, retentionMs) => sendOverNetwork('finish', () => memory.finish(run, end, retentionMs)),
+    withdraw: (run) => sendOverNetwork('withdraw', () => memory.withdraw(run)),
   }
+
   const random = seededRandom(1)
-  const world: OnceFixture = {
+  const fixture: OnceFixture = {
     clock,
     memory,
-    remoteRecords: net,
+    remoteRecords,
     networkOutcome: () => 'passes',
     sent,
-    run: (work, options) => once(net, { key: KEY, fingerprint: FINGERPRINT, clock, random, ...options }, work),
+    run: (work, options) =>
+      once(remoteRecords, { key: KEY, fingerprint: FINGERPRINT, clock, random, ...options }, work),
   }
-  return world
+  return fixture
 }
 
-/** How a promise ended, looked at without waiting for it. */
+/** Exposes the current state of a promise, so that a test can check it without awaiting it. */
 export function trackPromise<T>(promise: Promise<T>): {
   state: 'pending' | 'done' | 'failed'
   value?: T
   error?: unknown
 } {
-  const seen: { state: 'pending' | 'done' | 'failed'; value?: T; error?: unknown } = { state: 'pending' }
+  const tracked: { state: 'pending' | 'done' | 'failed'; value?: T; error?: unknown } = { state: 'pending' }
   promise.then(
-    (value) => Object.assign(seen, { state: 'done', value }),
-    (error) => Object.assign(seen, { state: 'failed', error }),
+    (value) => Object.assign(tracked, { state: 'done', value }),
+    (error) => Object.assign(tracked, { state: 'failed', error }),
   )
-  return seen
+  return tracked
 }
 
-/** Work that the test ends. */
+/** Work that stays pending until the test calls `end` or `fail`. `runs` collects the argument of each call. */
 export function createPendingWork<T>(): {
   work: (run: RunInfo) => Promise<T>
   end: (value: T) => void
@@ -80,13 +86,13 @@ export function createPendingWork<T>(): {
   const runs: RunInfo[] = []
   let end: (value: T) => void = () => {}
   let fail: (error: unknown) => void = () => {}
-  const ended = new Promise<T>((resolve, reject) => {
+  const result = new Promise<T>((resolve, reject) => {
     end = resolve
     fail = reject
   })
   const work = (run: RunInfo) => {
     runs.push(run)
-    return ended
+    return result
   }
   return { work, end, fail, runs }
 }

@@ -1,195 +1,208 @@
-// Naive stores of records, each with one common mistake that the test cases must detect.
-import type { Begun, End, Records } from '../../src/idempotency/contract.js'
+// In-memory stores of idempotency records, each with one common bug that the cases in record-cases.ts must detect.
+import type { BeginRequest, Begun, End, Records } from '../../src/idempotency/contract.js'
 import * as protocol from '../../src/idempotency/protocol.js'
 import type { VirtualClock } from '../../src/testing/index.js'
 
-type Step<Answer> = protocol.RecordTransition<Answer>
-type State = protocol.RecordState | undefined
+type Transition<Answer> = protocol.RecordTransition<Answer>
+type StoredRecord = protocol.RecordState | undefined
 
-/** A deliberate bug: what it does in place of the protocol. */
+/**
+ * A deviation from the protocol. The hook of an operation receives the protocol's `correct` result and the record
+ * from `before` the operation, and returns the faulty result.
+ */
 export interface DeliberateBug {
   readonly name: string
   readonly key?: (key: string) => string
-  /** Looks, and writes a moment later. */
-  readonly gap?: boolean
+  /** Yields to the event loop between reading a record and writing it. */
+  readonly isNonAtomic?: boolean
   readonly begin?: (
-    next: Step<Begun>,
-    before: State,
-    request: Parameters<Records['begin']>[0],
+    correct: Transition<Begun>,
+    before: StoredRecord,
+    request: BeginRequest,
     nowMs: number,
-  ) => Step<Begun>
+  ) => Transition<Begun>
   readonly finish?: (
-    next: Step<'recorded' | 'lost'>,
-    before: State,
+    correct: Transition<'recorded' | 'lost'>,
+    before: StoredRecord,
     claim: string,
     end: End,
     retentionMs: number,
     nowMs: number,
-  ) => Step<'recorded' | 'lost'>
+  ) => Transition<'recorded' | 'lost'>
   readonly extend?: (
-    next: Step<'extended' | 'lost'>,
-    before: State,
+    correct: Transition<'extended' | 'lost'>,
+    before: StoredRecord,
     ttlMs: number,
     nowMs: number,
-  ) => Step<'extended' | 'lost'>
-  readonly withdraw?: (next: State, before: State, claim: string) => State
-  readonly inspect?: (next: State) => State
+  ) => Transition<'extended' | 'lost'>
+  readonly withdraw?: (correct: StoredRecord, before: StoredRecord, claim: string) => StoredRecord
+  readonly inspect?: (correct: StoredRecord) => StoredRecord
   readonly prune?: 'nothing' | 'everything'
   readonly token?: (previous: number) => number
 }
 
-const asRun = (before: protocol.RecordState, request: Parameters<Records['begin']>[0], nowMs: number): Step<Begun> =>
+const beginAsUnusedKey = (before: protocol.RecordState, request: BeginRequest, nowMs: number): Transition<Begun> =>
   protocol.begin(undefined, request, nowMs, () => before.token + 1)
 
 export const deliberateBugs: readonly DeliberateBug[] = [
-  { name: 'looks first and writes later', gap: true },
+  { name: 'reads and writes in separate steps', isNonAtomic: true },
   {
-    name: 'finds the record by the key alone',
-    begin: (next, before, request, nowMs) =>
-      next.answer.is === 'reused' && before !== undefined
+    name: 'ignores the fingerprint',
+    begin: (correct, before, request, nowMs) =>
+      correct.answer.is === 'reused' && before !== undefined
         ? protocol.begin(before, { ...request, fingerprint: before.fingerprint }, nowMs, (token) => token + 1)
-        : next,
+        : correct,
   },
   {
-    name: 'compares fingerprints as a collation does',
-    begin: (next, before, request, nowMs) =>
+    name: 'ignores case, accents and surrounding spaces in fingerprints',
+    begin: (correct, before, request, nowMs) =>
       before !== undefined &&
       before.fingerprint.trim().normalize('NFD').replace(/\p{M}/gu, '').toLowerCase() ===
         request.fingerprint.trim().normalize('NFD').replace(/\p{M}/gu, '').toLowerCase()
         ? protocol.begin(before, { ...request, fingerprint: before.fingerprint }, nowMs, (token) => token + 1)
-        : next,
-  },
-  { name: 'keys as a collation sees them', key: (key) => key.trimEnd().toLowerCase().normalize('NFC') },
-  {
-    name: 'takes an expired run for none',
-    begin: (next, before, request, nowMs) =>
-      next.answer.is === 'unknown' && before !== undefined ? asRun(before, request, nowMs) : next,
+        : correct,
   },
   {
-    name: 'a run that crashed blocks for ever',
-    begin: (next, before) =>
-      before !== undefined && (next.answer.is === 'unknown' || (next.answer.is === 'run' && before.state === 'running'))
+    name: 'ignores case, trailing spaces and Unicode composition in keys',
+    key: (key) => key.trimEnd().toLowerCase().normalize('NFC'),
+  },
+  {
+    name: 'treats an expired run as an unused key',
+    begin: (correct, before, request, nowMs) =>
+      correct.answer.is === 'unknown' && before !== undefined ? beginAsUnusedKey(before, request, nowMs) : correct,
+  },
+  {
+    name: 'lets a crashed run block its key forever',
+    begin: (correct, before) =>
+      before !== undefined &&
+      (correct.answer.is === 'unknown' || (correct.answer.is === 'run' && before.state === 'running'))
         ? { record: before, answer: { is: 'running', holder: before.holder, token: before.token, remainingMs: 0 } }
-        : next,
+        : correct,
   },
   {
-    name: 'does not tell that the run before was unknown',
-    begin: (next) =>
-      next.answer.is === 'run' && next.record !== undefined
-        ? { record: { ...next.record, afterUnknown: false }, answer: { ...next.answer, afterUnknown: false } }
-        : next,
+    name: 'never sets afterUnknown',
+    begin: (correct) =>
+      correct.answer.is === 'run' && correct.record !== undefined
+        ? { record: { ...correct.record, afterUnknown: false }, answer: { ...correct.answer, afterUnknown: false } }
+        : correct,
   },
   {
-    name: 'counts no attempts and gives no tokens',
-    begin: (next) => (next.answer.is === 'run' ? { ...next, answer: { ...next.answer, attempt: 0, token: 0 } } : next),
+    name: 'returns 0 for every attempt and token',
+    begin: (correct) =>
+      correct.answer.is === 'run' ? { ...correct, answer: { ...correct.answer, attempt: 0, token: 0 } } : correct,
   },
-  { name: 'tokens start again', token: () => 1 },
+  { name: 'gives every run the token 1', token: () => 1 },
   {
-    name: 'a repeat of the claim is another',
-    begin: (next, before, request) =>
-      before?.claim === request.claim && before.state === 'running' && next.answer.is === 'run'
+    name: 'treats a retried begin as another claim',
+    begin: (correct, before, request) =>
+      before?.claim === request.claim && before.state === 'running' && correct.answer.is === 'run'
         ? { record: before, answer: { is: 'running', holder: before.holder, token: before.token, remainingMs: 1 } }
-        : next,
+        : correct,
   },
   {
-    name: 'any claim may record',
-    finish: (next, before, claim, end, retentionMs, nowMs) =>
-      next.answer === 'lost' && before !== undefined
+    name: 'lets any claim record an outcome',
+    finish: (correct, before, claim, end, retentionMs, nowMs) =>
+      correct.answer === 'lost' && before !== undefined
         ? protocol.finish({ ...before, state: 'running', claim }, claim, end, retentionMs, nowMs)
-        : next,
+        : correct,
   },
   {
-    name: 'refuses what comes after the ttl',
-    finish: (next, before, _claim, _end, _retentionMs, nowMs) =>
-      before?.state === 'running' && nowMs >= before.runEndsMs ? { record: before, answer: 'lost' } : next,
+    name: 'rejects an outcome that arrives after the TTL',
+    finish: (correct, before, _claim, _end, _retentionMs, nowMs) =>
+      before?.state === 'running' && nowMs >= before.runEndsMs ? { record: before, answer: 'lost' } : correct,
   },
   {
-    name: 'records once only, and a repeat is an error',
-    finish: (next, before) => (before?.state === 'running' ? next : { record: before, answer: 'lost' }),
+    name: 'rejects a retried finish',
+    finish: (correct, before) => (before?.state === 'running' ? correct : { record: before, answer: 'lost' }),
   },
   {
-    name: 'results lose what is not ASCII, and their kind',
-    finish: (next) =>
-      next.record?.end
+    name: 'corrupts non-ASCII and empty results, and stores failures as results',
+    finish: (correct) =>
+      correct.record?.end
         ? {
-            ...next,
+            ...correct,
             record: {
-              ...next.record,
-              end: { is: 'returned', text: next.record.end.text.replaceAll(/[^ -~]/g, '?') || 'null' },
+              ...correct.record,
+              end: { is: 'returned', text: correct.record.end.text.replaceAll(/[^ -~]/g, '?') || 'null' },
             },
           }
-        : next,
+        : correct,
   },
   {
-    name: 'stores failures for good, and forgets nothing',
-    finish: (next, before, claim, end, retentionMs, nowMs) =>
-      'text' in end ? next : protocol.finish(before, claim, { is: 'threw', text: '' }, retentionMs, nowMs),
+    name: 'stores forgotten and unknown outcomes as failures',
+    finish: (correct, before, claim, end, retentionMs, nowMs) =>
+      'text' in end ? correct : protocol.finish(before, claim, { is: 'threw', text: '' }, retentionMs, nowMs),
   },
   {
-    name: 'forgetting deletes the row',
-    finish: (next, before, _claim, end) =>
-      end.is === 'forgotten' && next.answer === 'recorded' && before !== undefined
-        ? { ...next, record: { ...before, state: 'free', claim: '', keepMs: 0 } }
-        : next,
+    name: 'deletes the record of a forgotten run',
+    finish: (correct, before, _claim, end) =>
+      end.is === 'forgotten' && correct.answer === 'recorded' && before !== undefined
+        ? { ...correct, record: { ...before, state: 'free', claim: '', keepMs: 0 } }
+        : correct,
   },
   {
-    name: 'forgetting frees whatever was before',
-    finish: (next, before, claim, end, retentionMs, nowMs) =>
+    name: 'frees the key when a takeover is forgotten',
+    finish: (correct, before, claim, end, retentionMs, nowMs) =>
       end.is === 'forgotten' && before !== undefined
         ? protocol.finish({ ...before, afterUnknown: false }, claim, end, retentionMs, nowMs)
-        : next,
+        : correct,
   },
   {
-    name: 'renews what is over',
-    extend: (_next, before, ttlMs, nowMs) => ({
+    name: 'renews a run that has expired or ended',
+    extend: (_correct, before, ttlMs, nowMs) => ({
       record: before && { ...before, runEndsMs: nowMs + ttlMs },
       answer: 'extended',
     }),
   },
-  { name: 'does not renew', extend: (next, before) => ({ ...next, record: before }) },
+  { name: 'confirms a renewal without storing it', extend: (correct, before) => ({ ...correct, record: before }) },
   {
-    name: 'a renewal may shorten the ttl',
-    extend: (next, _before, ttlMs, nowMs) =>
-      next.record && next.answer === 'extended'
-        ? { ...next, record: { ...next.record, runEndsMs: nowMs + ttlMs } }
-        : next,
+    name: 'lets a renewal shorten the TTL',
+    extend: (correct, _before, ttlMs, nowMs) =>
+      correct.record && correct.answer === 'extended'
+        ? { ...correct, record: { ...correct.record, runEndsMs: nowMs + ttlMs } }
+        : correct,
   },
-  { name: 'withdraws nothing', withdraw: (_next, before) => before },
+  { name: 'ignores withdrawals', withdraw: (_correct, before) => before },
   {
-    name: 'withdraws any claim',
-    withdraw: (next, before, claim) =>
-      before === undefined ? next : { ...before, state: 'free', claim, fingerprint: '', end: null },
-  },
-  {
-    name: 'a withdrawal frees whatever was before',
-    withdraw: (next, before) => (before?.afterUnknown ? { ...before, state: 'free', end: null } : next),
+    name: 'lets a withdrawal cancel any claim',
+    withdraw: (correct, before, claim) =>
+      before === undefined ? correct : { ...before, state: 'free', claim, fingerprint: '', end: null },
   },
   {
-    name: 'keeps results for ever',
-    finish: (next) =>
-      next.record === undefined ? next : { ...next, record: { ...next.record, keepMs: Number.MAX_SAFE_INTEGER } },
+    name: 'frees the key when a takeover is withdrawn',
+    withdraw: (correct, before) => (before?.afterUnknown ? { ...before, state: 'free', end: null } : correct),
   },
   {
-    name: 'a running record goes with its ttl',
-    begin: (next) =>
-      next.answer.is === 'run' && next.record !== undefined
-        ? { ...next, record: { ...next.record, keepMs: next.record.runEndsMs } }
-        : next,
+    name: 'keeps results forever',
+    finish: (correct) =>
+      correct.record === undefined
+        ? correct
+        : { ...correct, record: { ...correct.record, keepMs: Number.MAX_SAFE_INTEGER } },
   },
   {
-    name: 'unknown outcomes are kept for ever',
-    begin: (next) =>
-      next.record?.state === 'running'
-        ? { ...next, record: { ...next.record, keepMs: Number.MAX_SAFE_INTEGER } }
-        : next,
+    name: 'deletes a record when its run expires',
+    begin: (correct) =>
+      correct.answer.is === 'run' && correct.record !== undefined
+        ? { ...correct, record: { ...correct.record, keepMs: correct.record.runEndsMs } }
+        : correct,
   },
-  { name: 'shows the row as it stands', inspect: (next) => next && { ...next, runEndsMs: Number.MAX_SAFE_INTEGER } },
+  {
+    name: 'keeps unknown outcomes forever',
+    begin: (correct) =>
+      correct.record?.state === 'running'
+        ? { ...correct, record: { ...correct.record, keepMs: Number.MAX_SAFE_INTEGER } }
+        : correct,
+  },
+  {
+    name: 'shows an expired run as running',
+    inspect: (correct) => correct && { ...correct, runEndsMs: Number.MAX_SAFE_INTEGER },
+  },
   { name: 'prunes nothing', prune: 'nothing' },
   { name: 'prunes everything', prune: 'everything' },
   {
-    name: 'counts ms in 32 bits',
-    begin: (next, before, request, nowMs) =>
-      request.ttlMs > 2 ** 31 ? { record: before, answer: { is: 'ended' } } : (next ?? nowMs),
+    name: 'rejects a TTL that does not fit in 32 bits',
+    begin: (correct, before, request, nowMs) =>
+      request.ttlMs > 2 ** 31 ? { record: before, answer: { is: 'ended' } } : (correct ?? nowMs),
   },
 ]
 
@@ -200,13 +213,16 @@ export function naiveRecords(bug: DeliberateBug, clock: VirtualClock): Records {
     lastToken = bug.token?.(previous) ?? lastToken + 1
     return lastToken
   }
-  const keyOf = bug.key ?? ((key: string) => key)
+  const toStoredKey = bug.key ?? ((key: string) => key)
 
-  async function step<Answer>(key: string, run: (before: State, nowMs: number) => Step<Answer>): Promise<Answer> {
-    const before = states.get(keyOf(key))
-    const { record, answer } = run(before, clock.monoMs())
-    if (bug.gap) await new Promise((resolve) => setImmediate(resolve))
-    if (record !== undefined) states.set(keyOf(key), record)
+  async function applyTransition<Answer>(
+    key: string,
+    decide: (before: StoredRecord, nowMs: number) => Transition<Answer>,
+  ): Promise<Answer> {
+    const before = states.get(toStoredKey(key))
+    const { record, answer } = decide(before, clock.monoMs())
+    if (bug.isNonAtomic) await new Promise((resolve) => setImmediate(resolve))
+    if (record !== undefined) states.set(toStoredKey(key), record)
     return answer
   }
 
@@ -215,39 +231,42 @@ export function naiveRecords(bug: DeliberateBug, clock: VirtualClock): Records {
     contract: 1,
     capabilities: { clock: 'injected', survives: [], keyBytesMax: 512 },
     begin: (request) =>
-      step(request.key, (before, nowMs) => {
-        const next = protocol.begin(before, request, nowMs, nextToken)
-        return bug.begin?.(next, before, request, nowMs) ?? next
+      applyTransition(request.key, (before, nowMs) => {
+        const correct = protocol.begin(before, request, nowMs, nextToken)
+        return bug.begin?.(correct, before, request, nowMs) ?? correct
       }),
     extend: ({ key, claim }, ttlMs, retentionMs) =>
-      step(key, (before, nowMs) => {
-        const next = protocol.extend(before, claim, ttlMs, retentionMs, nowMs)
-        return bug.extend?.(next, before, ttlMs, nowMs) ?? next
+      applyTransition(key, (before, nowMs) => {
+        const correct = protocol.extend(before, claim, ttlMs, retentionMs, nowMs)
+        return bug.extend?.(correct, before, ttlMs, nowMs) ?? correct
       }),
     finish: ({ key, claim }, end, retentionMs) =>
-      step(key, (before, nowMs) => {
-        const next = protocol.finish(before, claim, end, retentionMs, nowMs)
-        return bug.finish?.(next, before, claim, end, retentionMs, nowMs) ?? next
+      applyTransition(key, (before, nowMs) => {
+        const correct = protocol.finish(before, claim, end, retentionMs, nowMs)
+        return bug.finish?.(correct, before, claim, end, retentionMs, nowMs) ?? correct
       }),
     withdraw: ({ key, claim }) =>
-      step<void>(key, (before, nowMs) => {
-        const next = protocol.withdraw(before, claim, nowMs)
-        return { record: bug.withdraw === undefined ? next : bug.withdraw(next, before, claim), answer: undefined }
+      applyTransition<void>(key, (before, nowMs) => {
+        const correct = protocol.withdraw(before, claim, nowMs)
+        return {
+          record: bug.withdraw === undefined ? correct : bug.withdraw(correct, before, claim),
+          answer: undefined,
+        }
       }),
     inspect: (key) =>
-      step(key, (before, nowMs) => ({
+      applyTransition(key, (before, nowMs) => ({
         record: before,
         answer: protocol.toRecordView(key, bug.inspect === undefined ? before : bug.inspect(before), nowMs),
       })),
     async prune() {
       if (bug.prune === 'nothing') return 0
-      let forgotten = 0
+      let deletedCount = 0
       for (const [key, { keepMs }] of states) {
         if (clock.monoMs() < keepMs && bug.prune !== 'everything') continue
         states.delete(key)
-        forgotten++
+        deletedCount++
       }
-      return forgotten
+      return deletedCount
     },
     close: async () => {},
   }

@@ -1,11 +1,11 @@
 // Tests the shared cases of idempotency records, by running them on implementations with deliberate bugs.
 import { beforeAll, describe, expect, it } from 'vitest'
 import { VirtualClock } from '../../src/testing/index.js'
-import { deliberateBugs, naiveRecords } from './naive-records.js'
+import { type DeliberateBug, deliberateBugs, naiveRecords } from './naive-records.js'
 import { recordCases } from './record-cases.js'
 
-async function findFailingCases(bug: (typeof deliberateBugs)[number]): Promise<string[]> {
-  const ids: string[] = []
+async function findFailingCases(bug: DeliberateBug): Promise<string[]> {
+  const failingIds: string[] = []
   for (const { id, run } of recordCases) {
     const clock = new VirtualClock()
     const records = naiveRecords(bug, clock)
@@ -16,9 +16,10 @@ async function findFailingCases(bug: (typeof deliberateBugs)[number]): Promise<s
       passMs: (ms: number) => clock.advance(ms),
       close: async () => {},
     }
-    await run(target).catch(() => ids.push(id))
+
+    await run(target).catch(() => failingIds.push(id))
   }
-  return ids
+  return failingIds
 }
 
 describe('naive records', () => {
@@ -32,12 +33,14 @@ describe('naive records', () => {
     expect(failingCasesByBug.get(name)?.length).toBeGreaterThan(0)
   })
 
-  it('no case fails without a deliberate bug', async () => {
+  it('all record cases pass on a store without a deliberate bug', async () => {
     expect(await findFailingCases({ name: 'none' })).toEqual([])
   })
 
-  it('every case catches a deliberate bug', () => {
+  it('every record case catches at least one deliberate bug', () => {
     const failingCases = new Set([...failingCasesByBug.values()].flat())
-    expect(recordCases.map(({ id }) => id).filter((id) => !failingCases.has(id))).toEqual([])
+    const casesThatNeverFail = recordCases.map(({ id }) => id).filter((id) => !failingCases.has(id))
+
+    expect(casesThatNeverFail).toEqual([])
   })
 })

@@ -1,10 +1,12 @@
-// An `onUnknown` function that returns no decision causes a warning. Work without a result may rely on being skipped.
+// If an `onUnknown` function returns something other than a decision, `once` prints a warning and skips the work. This
+// is not an error, because work without a result may rely on being skipped.
 import { expect, it } from 'vitest'
 import { captureWarnings } from '../core/capture-warnings.js'
 import { createOnceFixture } from './fixture.js'
 
 const WARNING = expect.stringMatching(/^HOLDFAST_ARGUMENT_IGNORED: onUnknown returned no decision.*\{ value \}/)
 
+// `result` is the value that `once` returns, or the name of the error that it throws.
 it.each([
   { returned: { receipt: 7 }, result: undefined, warnings: [WARNING] },
   { returned: false, result: undefined, warnings: [WARNING] },
@@ -16,9 +18,15 @@ it.each([
 ])(
   'onUnknown that returns $returned gives $result, with $warnings.length warnings',
   async ({ returned, result, warnings }) => {
-    const [printed, { run }] = [captureWarnings(), createOnceFixture()]
+    const printedWarnings = captureWarnings()
+    const { run } = createOnceFixture()
     await expect(run(() => Promise.reject(new Error('timeout')), { onFailure: () => 'unknown' })).rejects.toThrow()
-    const got = await run(() => 'paid', { onUnknown: () => returned as never }).catch((error: Error) => error.name)
-    expect([got, printed]).toEqual([result, warnings])
+
+    const actualResult = await run(() => 'paid', { onUnknown: () => returned as never }).catch(
+      (error: Error) => error.name,
+    )
+
+    expect(actualResult).toEqual(result)
+    expect(printedWarnings).toEqual(warnings)
   },
 )

@@ -1,4 +1,5 @@
-// `once` over a network that loses requests and replies.
+// `once` on a store that is slow or overloaded, or behind a network that loses requests and replies. The tests run in
+// virtual time, by default with a TTL of 30 s and a call timeout of 2 s.
 import { describe, expect, it } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
 import type { Records } from '../../src/idempotency/contract.js'
@@ -7,28 +8,31 @@ import { StoreError } from '../../src/index.js'
 import { captureWarningsWithCode } from '../core/expected-warnings.js'
 import { createOnceFixture, createPendingWork, FINGERPRINT, KEY, trackPromise } from './fixture.js'
 
-const never = () => {
+const mustNotRun = () => {
   throw new Error('must not run')
 }
 
-it('1,000 keys at once run once each on records that need five seconds to claim them, and as long to store the results', async () => {
+it('1,000 concurrent keys each run once on a store that needs 5 s for their claims and 5 s for their results', async () => {
   const { clock, memory } = createOnceFixture()
-  let freeAtMs = 0
-  const served = async <Answer>(answer: () => Promise<Answer>) => {
-    freeAtMs = Math.max(freeAtMs, clock.monoMs()) + 5
-    await sleep(clock, freeAtMs - clock.monoMs())
-    return await answer()
+  // The store handles one request at a time, and takes 5 ms for each.
+  let busyUntilMs = 0
+  const serveInTurn = async <Result>(operation: () => Promise<Result>) => {
+    busyUntilMs = Math.max(busyUntilMs, clock.monoMs()) + 5
+    await sleep(clock, busyUntilMs - clock.monoMs())
+    return await operation()
   }
   const records: Records = {
     ...memory,
-    begin: (request) => served(() => memory.begin(request)),
-    finish: (run, end, retentionMs) => served(() => memory.finish(run, end, retentionMs)),
+    begin: (request) => serveInTurn(() => memory.begin(request)),
+    finish: (run, end, retentionMs) => serveInTurn(() => memory.finish(run, end, retentionMs)),
   }
+
   let runs = 0
   const results = Array.from({ length: 1_000 }, (_, i) =>
     trackPromise(once(records, { key: `k${i}`, fingerprint: FINGERPRINT, clock }, () => ++runs)),
   )
   await clock.advance(10_000)
+
   expect(results.filter(({ state }) => state === 'done')).toHaveLength(1_000)
   expect(runs).toBe(1_000)
 })
@@ -36,158 +40,191 @@ it('1,000 keys at once run once each on records that need five seconds to claim 
 it.each([
   [64, false],
   [512, true],
-])('at most %i claims are in flight on fast records (batches: %s)', async (expected, batches) => {
+])('up to %i claims are in flight on a fast store (batches: %s)', async (expectedLimit, batches) => {
   const { clock, memory } = createOnceFixture()
-  let [inFlight, most] = [0, 0]
+  let inFlight = 0
+  let maxInFlight = 0
   const records: Records = {
     ...memory,
     capabilities: { ...memory.capabilities, batches },
     async begin(request) {
-      most = Math.max(most, ++inFlight)
+      maxInFlight = Math.max(maxInFlight, ++inFlight)
       await sleep(clock, 1)
       inFlight--
       return await memory.begin(request)
     },
   }
+
   const run = (_: unknown, i: number) => once(records, { key: `k${i}`, fingerprint: FINGERPRINT, clock }, () => i)
   await clock.advanceUntil(Promise.all(Array.from({ length: 1_200 }, run)))
-  expect(most).toBe(expected)
+
+  expect(maxInFlight).toBe(expectedLimit)
 })
 
 it.each([2_300, 9_000])(
-  'with answers %i ms late, a run is claimed, kept beyond its ttl and recorded',
+  'when every response takes %i ms, a run is still claimed, renewed beyond its TTL and recorded',
   async (lateMs) => {
     const { clock, memory } = createOnceFixture()
-    const late = <Answer>(answer: Promise<Answer>) => sleep(clock, lateMs).then(() => answer)
+    const delayResponse = <Result>(response: Promise<Result>) => sleep(clock, lateMs).then(() => response)
     let renewals = 0
     const records: Records = {
       ...memory,
-      begin: (request) => late(memory.begin(request)),
-      extend: (run, ttlMs, retentionMs) => late(memory.extend(run, ttlMs, retentionMs)).finally(() => renewals++),
-      finish: (run, end, retentionMs) => late(memory.finish(run, end, retentionMs)),
+      begin: (request) => delayResponse(memory.begin(request)),
+      extend: (run, ttlMs, retentionMs) =>
+        delayResponse(memory.extend(run, ttlMs, retentionMs)).finally(() => renewals++),
+      finish: (run, end, retentionMs) => delayResponse(memory.finish(run, end, retentionMs)),
     }
     const options = { key: 'k', fingerprint: FINGERPRINT, clock }
+    // Takes five TTLs, and returns whether it was aborted.
     const work = ({ signal }: { signal: AbortSignal }) => sleep(clock, 150_000).then(() => signal.aborted)
+
     expect(await clock.advanceUntil(once(records, options, work), 200_000)).toBe(false)
+    // About ten renewals are due, and each is sent again after every call timeout until a response arrives.
     expect(renewals).toBeLessThanOrEqual(12 * Math.ceil(lateMs / 2_000))
-    expect(await clock.advanceUntil(once(records, options, never))).toBe(false)
+    expect(await clock.advanceUntil(once(records, options, mustNotRun))).toBe(false)
   },
 )
 
-describe('a network that loses things', () => {
-  it('a claim whose reply was lost is asked for once more, and runs once', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = (operation, call) => (operation === 'begin' && call === 1 ? 'reply lost' : 'passes')
-    const result = world.run(({ attempt }) => attempt)
-    await world.clock.advance(2_100)
+describe('lost requests and replies', () => {
+  it('a claim whose reply was lost is sent again, and the work runs as attempt 1', async () => {
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation, call) => (operation === 'begin' && call === 1 ? 'reply lost' : 'passes')
+
+    const result = fixture.run(({ attempt }) => attempt)
+    await fixture.clock.advance(2_100)
+
     expect(await result).toBe(1)
   })
 
   it('a claim that goes unanswered twice is withdrawn and does not block the key', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'passes')
-    const result = trackPromise(world.run(never))
-    await world.clock.advance(17_000)
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'passes')
+
+    const result = trackPromise(fixture.run(mustNotRun))
+    // The first request times out after 2 s, and its retry may take another 15 s.
+    await fixture.clock.advance(17_000)
     expect(result.error).toBeInstanceOf(StoreError)
-    world.networkOutcome = () => 'passes'
-    expect(await world.run(() => 1)).toBe(1)
+
+    fixture.networkOutcome = () => 'passes'
+    expect(await fixture.run(() => 1)).toBe(1)
   })
 
   it('a failed withdrawal is retried, so that the claim does not look like an unknown run', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'refused')
-    const result = trackPromise(world.run(never, { callTimeoutMs: 2_000 }))
-    await world.clock.advance(10_000)
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'refused')
+
+    const result = trackPromise(fixture.run(mustNotRun, { callTimeoutMs: 2_000 }))
+    await fixture.clock.advance(10_000)
     expect(result.error).toBeInstanceOf(StoreError)
-    world.networkOutcome = () => 'passes'
-    await world.clock.advance(30_000)
-    expect(world.clock.keepsAlive).toBe(false)
-    expect(await world.run(({ afterUnknown }) => afterUnknown)).toBe(false)
+
+    fixture.networkOutcome = () => 'passes'
+    await fixture.clock.advance(30_000)
+    expect(fixture.clock.keepsAlive).toBe(false)
+    expect(await fixture.run(({ afterUnknown }) => afterUnknown)).toBe(false)
   })
 
-  it('a claim whose reply was lost stays unknown when the repeat certainly did nothing (G13)', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = (operation, call) =>
+  it('a claim whose reply was lost has an unknown outcome, even if the store rejects its retry (G13)', async () => {
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation, call) =>
       operation !== 'begin' ? 'passes' : call === 1 ? 'reply lost' : 'refused'
-    const result = trackPromise(world.run(never, { callTimeoutMs: 2_000 }))
-    await world.clock.advance(5_000)
+
+    const result = trackPromise(fixture.run(mustNotRun, { callTimeoutMs: 2_000 }))
+    await fixture.clock.advance(5_000)
+
     expect(result.error).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause: { outcome: 'none' } })
-    expect(world.sent.withdraw).toBe(1)
+    expect(fixture.sent.withdraw).toBe(1)
   })
 
-  it('a refusal of the store is reported at once, and the work does not run', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = () => 'refused'
-    await expect(world.run(never)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
-    expect(world.sent.withdraw).toBe(0)
+  it('a claim that the store rejects fails immediately, without running the work or sending a withdrawal', async () => {
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = () => 'refused'
+
+    await expect(fixture.run(mustNotRun)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
+    expect(fixture.sent.withdraw).toBe(0)
   })
 
-  it('of a failure, asked for again after another run has begun, leaves the caller the error of the work', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = (operation, call) => (operation === 'finish' && call === 1 ? 'reply lost' : 'passes')
-    const first = trackPromise(world.run(() => Promise.reject(new Error('no money'))))
-    await world.clock.settle()
+  it('failed work rejects with its own error if another run takes the key before the retry of its finish', async () => {
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation, call) => (operation === 'finish' && call === 1 ? 'reply lost' : 'passes')
+
+    // The first `finish` frees the key, but its reply is lost.
+    const first = trackPromise(fixture.run(() => Promise.reject(new Error('no money'))))
+    await fixture.clock.settle()
+
+    // Another run takes the key, so the retried `finish` gets `lost`.
     const { work } = createPendingWork<number>()
-    void world.run(work).catch(() => {})
-    await world.clock.advance(10_000)
+    void fixture.run(work).catch(() => {})
+    await fixture.clock.advance(10_000)
+
     expect(first.error).toMatchObject({ message: 'no money' })
   })
 
-  it('a record whose reply was lost is sent again', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = (operation, call) => (operation === 'finish' && call < 3 ? 'reply lost' : 'passes')
-    const result = world.run(() => 1)
-    await world.clock.advance(10_000)
+  it('a finish whose reply was lost is sent again, and the result is returned and replayed', async () => {
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation, call) => (operation === 'finish' && call < 3 ? 'reply lost' : 'passes')
+
+    const result = fixture.run(() => 1)
+    await fixture.clock.advance(10_000)
+
     expect(await result).toBe(1)
-    expect(await world.run(never)).toBe(1)
+    expect(await fixture.run(mustNotRun)).toBe(1)
   })
 
-  it('a record that never gets through is an error that has the outcome', async () => {
-    const world = createOnceFixture()
-    world.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
-    const result = trackPromise(world.run(() => 'paid'))
-    await world.clock.advance(60_000)
+  it('a result that never reaches the store gives a NotRecordedError that contains it, and a repeat finds it unknown', async () => {
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
+
+    const result = trackPromise(fixture.run(() => 'paid'))
+    await fixture.clock.advance(60_000)
     expect(result.error).toBeInstanceOf(NotRecordedError)
     expect(result.error).toMatchObject({ key: KEY, outcome: { is: 'returned', value: 'paid' } })
-    world.networkOutcome = () => 'passes'
-    await expect(world.run(never)).rejects.toBeInstanceOf(UnknownOutcomeError)
+
+    fixture.networkOutcome = () => 'passes'
+    await expect(fixture.run(mustNotRun)).rejects.toBeInstanceOf(UnknownOutcomeError)
   })
 
-  it('the error of the work is not hidden by a store that does not answer', async () => {
+  it('if the store does not respond after the work fails, the caller gets the error of the work and a warning', async () => {
     const warnings = captureWarningsWithCode('HOLDFAST_KEY_NOT_FREED')
-    const world = createOnceFixture()
-    world.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
-    const result = trackPromise(world.run(() => Promise.reject(new Error('no'))))
-    await world.clock.advance(60_000)
+    const fixture = createOnceFixture()
+    fixture.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
+
+    const result = trackPromise(fixture.run(() => Promise.reject(new Error('no'))))
+    await fixture.clock.advance(60_000)
+
     expect(result.error).toMatchObject({ message: 'no' })
     expect(warnings).toEqual([expect.stringContaining('the key could not be freed')])
   })
 
-  it('a signal that has aborted before sends nothing', async () => {
-    const world = createOnceFixture()
+  it('a call with an already aborted signal sends no claim', async () => {
+    const fixture = createOnceFixture()
     const reason = new Error('stop')
-    await expect(world.run(never, { signal: AbortSignal.abort(reason) })).rejects.toBe(reason)
-    expect(world.sent.begin).toBe(0)
+
+    await expect(fixture.run(mustNotRun, { signal: AbortSignal.abort(reason) })).rejects.toBe(reason)
+    expect(fixture.sent.begin).toBe(0)
   })
 
-  it('an abort while the claim is on its way runs nothing, and frees the key', async () => {
-    const world = createOnceFixture()
+  it('an abort while the claim is in flight skips the work and frees the key', async () => {
+    const fixture = createOnceFixture()
     const controller = new AbortController()
-    const result = trackPromise(world.run(never, { signal: controller.signal }))
+
+    const result = trackPromise(fixture.run(mustNotRun, { signal: controller.signal }))
     controller.abort(new Error('gone'))
-    await world.clock.settle()
+    await fixture.clock.settle()
+
     expect(result.error).toMatchObject({ message: 'gone' })
-    expect(await world.run(() => 1)).toBe(1)
+    expect(await fixture.run(() => 1)).toBe(1)
   })
 })
 
-it('a claim that the records report as withdrawn fails with the outcome `none`, and runs nothing', async () => {
+it('a claim that the store reports as withdrawn fails with the outcome `none`, and the work does not run', async () => {
   const { clock, memory } = createOnceFixture()
   const begin: Records['begin'] = async (request) => {
     await memory.begin(request)
     await memory.withdraw(request)
     return await memory.begin(request)
   }
-  const running = once({ ...memory, begin }, { key: KEY, fingerprint: FINGERPRINT, clock }, never)
+
+  const running = once({ ...memory, begin }, { key: KEY, fingerprint: FINGERPRINT, clock }, mustNotRun)
+
   await expect(running).rejects.toMatchObject({ outcome: 'none', message: expect.stringContaining('was withdrawn') })
 })

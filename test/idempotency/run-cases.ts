@@ -1,13 +1,13 @@
-// Runs the cases of records on one store, each with a target of its own.
+// Defines a test for each case in record-cases.ts, so that every store of idempotency records runs the same suite.
 import { describe, it } from 'vitest'
 import { type RecordsTarget, recordCases } from './record-cases.js'
 
-/** The cases use the same keys, so each target needs data of its own. */
-export function defineRecordTests(name: string, create: () => Promise<RecordsTarget> | RecordsTarget): void {
+/** The cases use the same keys, so `createTarget` must return a store with separate data each time. */
+export function defineRecordTests(name: string, createTarget: () => Promise<RecordsTarget> | RecordsTarget): void {
   describe(`records: ${name}`, () => {
-    for (const { id, title: about, run } of recordCases) {
-      it(`${id}: ${about}`, async () => {
-        const target = await create()
+    for (const { id, title, run } of recordCases) {
+      it(`${id}: ${title}`, async () => {
+        const target = await createTarget()
         try {
           await run(target)
         } finally {

@@ -14,121 +14,137 @@ export interface TransactionTarget<Transaction> {
   readonly records: Records & TransactionRecords<Transaction>
   /** Runs the body in a transaction of the application; rolls back when it throws. */
   transaction<T>(body: (tx: Transaction) => Promise<T>): Promise<T>
-  /** Takes 100 from the balance, which is 1000 at first. */
+  /** Subtracts 100 from the balance, which starts at 1000. */
   debit(tx: Transaction): Promise<void>
   readBalance(): Promise<number>
-  /** What is no transaction. */
+  /** A handle that is not in a transaction, such as a pool. */
   readonly nonTransaction: unknown
   close(): Promise<void>
 }
 
 export function defineOnceInTransactionTests<Transaction>(
   name: string,
-  create: () => Promise<TransactionTarget<Transaction>>,
+  createTarget: () => Promise<TransactionTarget<Transaction>>,
 ): void {
   describe(`once in a transaction: ${name}`, () => {
     let target: TransactionTarget<Transaction>
-    let before = 1000
-    let keys = 0
+    let startingBalance = 1000
+    let keyCount = 0
     beforeAll(async () => {
-      target = await create()
+      target = await createTarget()
     })
     afterAll(() => target?.close())
 
-    const options = (more: object = {}) => ({
-      key: `key-${keys}`,
+    const options = (overrides: object = {}) => ({
+      key: `key-${keyCount}`,
       fingerprint: fingerprintOf({ amount: 100 }),
-      ...more,
+      ...overrides,
     })
-    const fresh = async () => {
-      keys++
-      before = await target.readBalance()
+    const startWithNewKey = async () => {
+      keyCount++
+      startingBalance = await target.readBalance()
     }
-    const spent = async () => before - (await target.readBalance())
-    const pay = (more: object = {}, after?: () => unknown) =>
+    const readAmountSpent = async () => startingBalance - (await target.readBalance())
+    /** Debits the balance in a transaction. `afterDebit` can throw, or replace the result of the work. */
+    const pay = (overrides: object = {}, afterDebit?: () => unknown) =>
       target.transaction((tx) =>
-        onceInTransaction(tx, target.records, options(more), async () => {
+        onceInTransaction(tx, target.records, options(overrides), async () => {
           await target.debit(tx)
-          return (after === undefined ? { paid: 100 } : await after()) as object
+          return (afterDebit === undefined ? { paid: 100 } : await afterDebit()) as object
         }),
       )
 
-    it('commits effect and record together, and a repeat has no effect', async () => {
-      await fresh()
+    it('the effect and its record commit together, and a repeat has no effect', async () => {
+      await startWithNewKey()
+
       expect(await pay()).toEqual({ paid: 100 })
       expect(await pay()).toEqual({ paid: 100 })
-      expect(await spent()).toBe(100)
+
+      expect(await readAmountSpent()).toBe(100)
       expect(await target.records.inspect(options().key)).toMatchObject({ state: 'done', attempt: 1 })
     })
 
-    it('leaves nothing behind when the work throws, and a repeat runs', async () => {
-      await fresh()
+    it('work that throws leaves neither effect nor record, and a repeat runs', async () => {
+      await startWithNewKey()
+
       await expect(pay({}, () => Promise.reject(new Error('no')))).rejects.toThrow('no')
       expect(await target.records.inspect(options().key)).toBe(null)
+
       await pay()
-      expect(await spent()).toBe(100)
+      expect(await readAmountSpent()).toBe(100)
     })
 
     it('a concurrent repeat waits for the commit, and gets the result', async () => {
-      await fresh()
-      const all = await Promise.all(Array.from({ length: 8 }, () => pay().catch((error) => error)))
-      // A server may end some of those who wait for one row, as deadlocks: they are the caller's to run again.
-      const paid = all.filter((one) => !(one instanceof Error))
-      expect(paid.length).toBeGreaterThan(0)
-      for (const one of paid) expect(one).toEqual({ paid: 100 })
-      expect(await spent()).toBe(100)
+      await startWithNewKey()
+
+      const outcomes = await Promise.all(Array.from({ length: 8 }, () => pay().catch((error) => error)))
+
+      // A server may abort some of the transactions that wait for one row as deadlocks. Their callers must retry them.
+      const receipts = outcomes.filter((outcome) => !(outcome instanceof Error))
+      expect(receipts.length).toBeGreaterThan(0)
+      for (const receipt of receipts) expect(receipt).toEqual({ paid: 100 })
+      expect(await readAmountSpent()).toBe(100)
       expect(await pay()).toEqual({ paid: 100 })
     })
 
-    it('a concurrent repeat runs itself when the first rolls back', async () => {
-      await fresh()
-      let failed = 0
-      const one = () =>
+    it('a concurrent repeat runs the work when the first transaction rolls back', async () => {
+      await startWithNewKey()
+      let runCount = 0
+      const payUnlessFirst = () =>
         pay({}, () => {
-          if (failed++ === 0) throw new Error('first')
+          if (runCount++ === 0) throw new Error('first')
           return { paid: 100 }
         })
-      const ends = await Promise.allSettled([one(), one(), one()])
-      expect(ends.filter(({ status }) => status === 'rejected').length).toBeGreaterThanOrEqual(1)
+
+      const results = await Promise.allSettled([payUnlessFirst(), payUnlessFirst(), payUnlessFirst()])
+      expect(results.filter(({ status }) => status === 'rejected').length).toBeGreaterThanOrEqual(1)
+
       await pay()
-      expect(await spent()).toBe(100)
+      expect(await readAmountSpent()).toBe(100)
     })
 
-    it('another payload is refused', async () => {
-      await fresh()
+    it('a different payload with the same key is rejected, and has no effect', async () => {
+      await startWithNewKey()
       await pay()
+
       await expect(pay({ fingerprint: 'h1-other' })).rejects.toBeInstanceOf(KeyReusedError)
-      expect(await spent()).toBe(100)
+      expect(await readAmountSpent()).toBe(100)
     })
 
     it('a transaction sees a plain `once` that is running, has crashed or is done', async () => {
-      await fresh()
+      await startWithNewKey()
       const { key, fingerprint } = options()
       const run = { key, fingerprint, claim: 'c', holder: 'web-9', ttlMs: 60_000, retentionMs: 60_000, takeOver: false }
+
       await target.records.begin(run)
       await expect(pay()).rejects.toBeInstanceOf(InProgressError)
+
       await target.records.finish(run, { is: 'unknown' }, 60_000)
       await expect(pay()).rejects.toBeInstanceOf(UnknownOutcomeError)
+
       await target.records.finish(run, { is: 'returned', text: '{"by":"once"}' }, 60_000)
       expect(await pay()).toEqual({ by: 'once' })
-      expect(await spent()).toBe(0)
+      expect(await readAmountSpent()).toBe(0)
     })
 
     it('a plain `once` sees the record of a transaction', async () => {
-      await fresh()
+      await startWithNewKey()
       await pay()
+
       expect(await once(target.records, options(), () => ({}))).toEqual({ paid: 100 })
     })
 
-    it('a result that cannot be stored rolls back', async () => {
-      await fresh()
+    it('a result that cannot be stored rolls the transaction back', async () => {
+      await startWithNewKey()
+
       await expect(pay({}, () => new Date())).rejects.toThrow(/result must be plain data/)
-      expect(await spent()).toBe(0)
+      expect(await readAmountSpent()).toBe(0)
     })
 
-    it('outside a transaction nothing is run', async () => {
-      await fresh()
+    it('a tx argument that is not a transaction is rejected, and the work does not run', async () => {
+      await startWithNewKey()
       const work = () => Promise.reject(new Error('must not run'))
+
       await expect(
         onceInTransaction(target.nonTransaction as never, target.records, options(), work),
       ).rejects.toMatchObject({

@@ -1,5 +1,5 @@
-// Says its version of Node, how its language sorts three names, and the fingerprints of the texts on its standard input, a list in JSON:
-// as data, and as text.
+// Reads a JSON array of JSON strings from stdin, and prints two fingerprints for each: of the parsed value, and of the
+// string. It also prints its Node version and how its locale sorts three letters, to show that the environment differs.
 import { readFileSync } from 'node:fs'
 import { fingerprintOf, fingerprintOfJson } from 'holdfast/idempotency'
 
