@@ -81,7 +81,8 @@ export function defineOnceInTransactionTests<Transaction>(
 
       // A server may abort some of the transactions that wait for one row as deadlocks. Their callers must retry them.
       const receipts = outcomes.filter((outcome) => !(outcome instanceof Error))
-      expect(receipts.length).toBeGreaterThan(0)
+      expect(receipts.length).toBeGreaterThan(1) // the first call, and at least one repeat
+      expect(outcomes.filter((outcome) => outcome instanceof InProgressError)).toEqual([])
       for (const receipt of receipts) expect(receipt).toEqual({ paid: 100 })
       expect(await readAmountSpent()).toBe(100)
       expect(await pay()).toEqual({ paid: 100 })
@@ -98,6 +99,7 @@ export function defineOnceInTransactionTests<Transaction>(
 
       const results = await Promise.allSettled([payUnlessFirst(), payUnlessFirst(), payUnlessFirst()])
       expect(results.filter(({ status }) => status === 'rejected').length).toBeGreaterThanOrEqual(1)
+      expect(await readAmountSpent()).toBe(100)
 
       await pay()
       expect(await readAmountSpent()).toBe(100)
