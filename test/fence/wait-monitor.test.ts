@@ -1,4 +1,5 @@
-// The wait at a fence, on a virtual clock: when it is reported, and when it ends another transaction.
+// Covers `LockWaitMonitor` with a fake lock and a virtual clock: when it reports a wait at a fence, and when it ends
+// the blocking transaction. It waits in slices of limited length, and inspects the blockers after each slice.
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, it, onTestFinished } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
@@ -6,12 +7,16 @@ import { type Blocker, type FenceEvent, LockWaitMonitor } from '../../src/fence/
 import { VirtualClock } from '../../src/testing/clock.js'
 import { captureWarnings } from '../core/capture-warnings.js'
 
-/** Waits behind connection 7, which has been idle since `idleSinceMs`. */
-function waitBehind(token: Blocker['token'], { idleSinceMs = 0, limitMs = Infinity, isDenied = false } = {}) {
+/**
+ * Waits with token 2 behind connection 7, which has been idle since `idleSinceMs` after the start of the wait.
+ * `limitMs` is the application's lock timeout, and `isDenied` makes the database refuse to end the blocker.
+ */
+function waitBehindBlocker(token: Blocker['token'], { idleSinceMs = 0, limitMs = Infinity, isDenied = false } = {}) {
   const clock = new VirtualClock()
   const startMs = clock.monoMs()
   const events: FenceEvent[] = []
   let isEnded = false
+
   const waiting = new LockWaitMonitor({ onEvent: (event) => events.push(event) }, clock).watch('prices', (acquire) =>
     acquire(2, {
       limitMs,
@@ -27,13 +32,15 @@ function waitBehind(token: Blocker['token'], { idleSinceMs = 0, limitMs = Infini
       },
     }),
   )
-  const outcome = waiting.then(() => 'admitted', String).then((is) => [is, clock.monoMs() - startMs])
-  return { events, within: (ms: number) => clock.advanceUntil(outcome, ms) }
+
+  const result = waiting.then(() => 'admitted', String).then((outcome) => ({ outcome, atMs: clock.monoMs() - startMs }))
+  return { events, resultWithin: (ms: number) => clock.advanceUntil(result, ms) }
 }
 
 it('a transaction with a lower token is ended when it has been idle for 30 s, and the wait is reported', async () => {
-  const { events, within } = waitBehind('lower')
-  expect(await within(60_000)).toEqual(['admitted', 30_000])
+  const { events, resultWithin } = waitBehindBlocker('lower')
+
+  expect(await resultWithin(60_000)).toEqual({ outcome: 'admitted', atMs: 30_000 })
   expect(events[0]).toMatchObject({ blockedMs: 5_000, because: 'earlier-holder', connections: [7] })
   expect(events.at(-1)).toEqual({ type: 'transaction-ended', key: 'prices', token: 2, connection: 7, idleMs: 30_000 })
 })
@@ -44,69 +51,89 @@ it.each([
   ['unknown', false, 'other-transaction'],
   ['lower', true, 'not-permitted'],
 ] as const)(
-  'a blocker with the token %s (denied: %s) stays, and is reported as %s',
+  'a blocker whose token is "%s" (termination denied: %s) is not ended, and is reported as %s',
   async (token, isDenied, because) => {
-    const { events, within } = waitBehind(token, { isDenied })
-    await expect(within(120_000)).rejects.toThrow('not reached')
+    const { events, resultWithin } = waitBehindBlocker(token, { isDenied })
+
+    // The clock throws this error, because the wait never finishes.
+    await expect(resultWithin(120_000)).rejects.toThrow('not reached')
     expect(events.at(-1)).toMatchObject({ type: 'fence-blocked', because, connections: [7] })
   },
 )
 
 /** Waits 60 s for the lock. The nth inspection finds the nth list of blockers, and later inspections find none. */
-async function waitThrough(...inspections: Blocker[][]) {
+async function waitWithInspections(...inspections: Blocker[][]) {
   const clock = new VirtualClock()
-  const [events, slices, untilMs] = [[] as FenceEvent[], [] as number[], clock.monoMs() + 60_000]
+  const events: FenceEvent[] = []
+  const slicesMs: number[] = []
+  const lockFreeAtMs = clock.monoMs() + 60_000
+
   const waiting = new LockWaitMonitor({ onEvent: (event) => events.push(event) }, clock).watch('prices', (acquire) =>
     acquire(2, {
       limitMs: Infinity,
       async tryLock(waitMs) {
-        slices.push(waitMs)
+        slicesMs.push(waitMs)
         await sleep(clock, waitMs)
-        return clock.monoMs() >= untilMs
+        return clock.monoMs() >= lockFreeAtMs
       },
       findBlockers: async () => inspections.shift() ?? [],
       terminateBlocker: async () => 'ended',
     }),
   )
+
   await clock.advanceUntil(waiting, 120_000)
-  return { slices, reports: events.filter((event) => event.type === 'fence-blocked') }
+  return { slicesMs, reports: events.filter((event) => event.type === 'fence-blocked') }
 }
 
-const earlier = (idleMs: number): Blocker[] => [{ connection: 7, token: 'lower', idleMs }]
+const earlierHolderIdleFor = (idleMs: number): Blocker[] => [{ connection: 7, token: 'lower', idleMs }]
 
 // The second inspection is after 4 s, and the first report after 5 s.
 it.each([
-  ['the waiter', [earlier(30_000), earlier(32_000)]],
-  ['the server', [earlier(28_000), []]],
+  ['the waiter', [earlierHolderIdleFor(30_000), earlierHolderIdleFor(32_000)]],
+  ['the server', [earlierHolderIdleFor(28_000), []]],
 ])('right after %s has ended a transaction, a report still names the earlier holder', async (_, inspections) => {
-  const { reports } = await waitThrough(...inspections)
+  const { reports } = await waitWithInspections(...inspections)
+
   expect(reports[0]).toMatchObject({ blockedMs: 5_000, because: 'earlier-holder', connections: [7] })
   expect(reports[1]).toMatchObject({ blockedMs: 10_000, because: 'other-transaction', connections: [] })
 })
 
-it('a waiter that sees no blocker keeps its place in the queue with long slices', async () => {
-  expect((await waitThrough()).slices).toEqual([2_000, 20_000, 20_000, 20_000])
+it('a waiter that sees no blocker uses long slices, so that it keeps its place in the lock queue', async () => {
+  const { slicesMs } = await waitWithInspections()
+
+  expect(slicesMs).toEqual([2_000, 20_000, 20_000, 20_000])
 })
 
-it("the application's limit ends the wait, but not before the waiter has inspected its blockers", async () => {
-  expect(await waitBehind('lower', { limitMs: 7_000 }).within(60_000)).toEqual(['Error: lock timeout', 7_000])
-  expect(await waitBehind('lower', { limitMs: 100, idleSinceMs: -30_000 }).within(1_000)).toEqual(['admitted', 50])
-  const { events, within } = waitBehind('unknown', { limitMs: 100, idleSinceMs: -30_000 })
-  await within(1_000)
-  expect(events).toMatchObject([{ because: 'other-transaction', connections: [7] }])
+it("the application's lock timeout ends the wait, but not before the waiter has inspected its blockers", async () => {
+  const behindRecentHolder = waitBehindBlocker('lower', { limitMs: 7_000 })
+  expect(await behindRecentHolder.resultWithin(60_000)).toEqual({ outcome: 'Error: lock timeout', atMs: 7_000 })
+
+  // The first slice takes half of the timeout, which leaves time to end a frozen holder, or to report another blocker.
+  const behindFrozenHolder = waitBehindBlocker('lower', { limitMs: 100, idleSinceMs: -30_000 })
+  expect(await behindFrozenHolder.resultWithin(1_000)).toEqual({ outcome: 'admitted', atMs: 50 })
+
+  const behindUnknown = waitBehindBlocker('unknown', { limitMs: 100, idleSinceMs: -30_000 })
+  await behindUnknown.resultWithin(1_000)
+  expect(behindUnknown.events).toMatchObject([{ because: 'other-transaction', connections: [7] }])
 })
 
-it('a long wait goes to the diagnostics channel, or else to a warning, and leaves no timer', async () => {
-  const [clock, printed, heard] = [new VirtualClock(), captureWarnings(), [] as unknown[]]
-  const wait = (key: string, ms: number) =>
+it('a long wait is reported on the diagnostics channel or else as a warning, and no timer outlives a wait', async () => {
+  const clock = new VirtualClock()
+  const warnings = captureWarnings()
+  const channelEvents: unknown[] = []
+  const waitFor = (key: string, ms: number) =>
     clock.advanceUntil(new LockWaitMonitor({}, clock).watch(key, () => sleep(clock, ms)))
-  await wait('short', 4_000)
+
+  // A wait is reported every 5 s.
+  await waitFor('short', 4_000)
   expect(clock.pending).toBe(0)
-  await wait('long', 6_000)
-  const listener = (event: unknown) => heard.push(event)
+  await waitFor('long', 6_000)
+
+  const listener = (event: unknown) => channelEvents.push(event)
   subscribe('holdfast:fence-blocked', listener)
   onTestFinished(() => void unsubscribe('holdfast:fence-blocked', listener))
-  await wait('heard', 11_000)
-  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_FENCE_BLOCKED: a transaction has waited 5 s for "long"/)])
-  expect(heard).toMatchObject([{ key: 'heard', blockedMs: 5_000 }, { blockedMs: 10_000 }])
+  await waitFor('heard', 11_000)
+
+  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_FENCE_BLOCKED: a transaction has waited 5 s for "long"/)])
+  expect(channelEvents).toMatchObject([{ key: 'heard', blockedMs: 5_000 }, { blockedMs: 10_000 }])
 })
