@@ -5,23 +5,23 @@ export const GUARDS = {
   rememberWithdrawn: 'a withdrawn claim is remembered',
   rememberReleased: 'the last released claim is remembered',
   repeatExtends: 'a repeated acquire extends the lease, since the deadline counts from the repeat',
-  deadlineFromSend: 'the deadline counts from the send, not from the reply',
-  margin: 'the margin is above the drift',
-  withdrawGivenUp: 'an acquire that is given up is withdrawn',
-  withdrawLateGrant: 'a grant that came after its timeout counts as one that must be withdrawn',
-  withdrawOverdue: 'a lease lost by its deadline with a request open is withdrawn',
+  deadlineFromSend: 'the deadline counts from the request, not from the response',
+  margin: 'the margin covers the clock drift',
+  withdrawGivenUp: 'an abandoned acquire is withdrawn',
+  withdrawLateGrant: 'a grant that arrives after its timeout must be withdrawn too',
+  withdrawOverdue: 'a lease that reaches its deadline is withdrawn if a request is unanswered',
   withdrawReportedLost: 'a lease that the store reports as lost is withdrawn if a request is unanswered',
-  withdrawPredecessor: 'a handover that is given up withdraws the old claim too',
-  handoverWaits: 'a claim with an acquire open is not handed over',
+  withdrawPredecessor: 'an abandoned handover withdraws the old claim too',
+  handoverWaits: 'a claim with an unanswered acquire is not handed over',
   tokenIsReserved: 'the token after each grant is reserved for a local handover',
   handoverKeepsDeadline: 'a local handover keeps the deadline of the previous holder',
   withdrawBoth: 'an unconfirmed local handover is withdrawn together with the previous claim',
-  releaseChecksFirst: 'a release looks for open acquires before it is sent, and withdraws after it if there were any',
+  releaseChecksFirst: 'a release is followed by a withdrawal if an acquire was unanswered when it was sent',
   windDown: 'a lost claim is not withdrawn before its known expiry',
-  expiryIsFinal: 'an expired claim does not renew',
-  expiredGetsNewToken: 'an expired claim that asks again gets a new token',
-  tokensOutlivePruning: 'the biggest token outlives the record',
-  pruningWaits: 'a record is forgotten only when no request can be on its way',
+  expiryIsFinal: 'an expired claim cannot be renewed',
+  expiredGetsNewToken: 'an expired claim that acquires again gets a new token',
+  tokensOutlivePruning: 'the highest token outlives the record',
+  pruningWaits: 'a record is pruned only when no request can be in flight',
   fenced: 'the resource has a fence',
   fenceIsAtomic: 'the fence is compared in the same step as the write',
   revokeLetsRun: 'a revoked lease keeps the key until it expires',
@@ -30,15 +30,16 @@ export type Guard = keyof typeof GUARDS
 
 /** The violations that the model looks for. */
 export type Rule =
-  | 'two holders'
-  | 'held only by the client'
-  | 'orphaned lease'
-  | 'ended holds again'
-  | 'token'
-  | 'fence'
-  | 'revived'
-  | 'overtaken'
+  | 'two holders' // two clients consider themselves the holder
+  | 'held only by the client' // a client considers itself the holder, but the store disagrees
+  | 'orphaned lease' // the store keeps a lease that no client wants or will end
+  | 'ended holds again' // a claim is granted after the store has processed its end
+  | 'token' // a new grant's token is not higher than all earlier ones
+  | 'fence' // a write follows one with a higher token
+  | 'revived' // an expired lease is renewed, or granted again with its old token
+  | 'overtaken' // the key is granted while the work under a lost lease is stopping, before that lease's expiry
 
+/** The bounds of one exploration. Times are in ticks. */
 export interface Scope {
   readonly ttl: number
   readonly margin: number
@@ -46,14 +47,14 @@ export interface Scope {
   readonly drift: boolean
   /** How often each client may take each kind of step. */
   readonly clients: readonly {
-    asks: number
+    acquires: number
     repeats?: number
     renewals?: number
     handovers?: number
     localHandovers?: number
     writes?: number
   }[]
-  /** How often the network delivers a request twice, the operator revokes, the store forgets the record. */
+  /** How often the network may deliver a request twice, an operator may revoke, and the store may prune the record. */
   readonly duplicates?: number
   readonly revocations?: number
   readonly prunings?: number

@@ -4,9 +4,9 @@ import * as protocol from '../../../src/protocol/protocol.js'
 
 export type KeyState = protocol.KeyState
 
-/** The store's time, always. An instant at or before it is over. */
+/** The store's time, which never changes. A time at or before it has passed. */
 export const NOW = 1_000
-/** Longer than any request can be on its way in a model: withdrawn claims are not forgotten while they matter. */
+/** Longer than any request can be in flight in a model, so withdrawn claims are remembered while they matter. */
 const RETENTION = 500
 
 export const rules: protocol.StoreRules = { nextToken: protocol.counterToken, endedRetentionMs: RETENTION }
@@ -28,14 +28,14 @@ export function tick(state: KeyState): KeyState {
 
 /** Clears the fields that no decision depends on: past times, counts and labels. */
 export function normalizeKeyState(state: KeyState): KeyState {
-  const past = (instant: number) => Math.max(instant, NOW)
+  const clampToNow = (instant: number) => Math.max(instant, NOW)
   return {
     ...state,
     holder: '',
     ttlMs: 0,
     grantedMs: 0,
     changes: 0,
-    expiresMs: state.claim === '' ? 0 : past(state.expiresMs),
+    expiresMs: state.claim === '' ? 0 : clampToNow(state.expiresMs),
     revoked: state.revoked && state.expiresMs > NOW,
     ended:
       state.ended.length === 0
@@ -46,9 +46,9 @@ export function normalizeKeyState(state: KeyState): KeyState {
     queue:
       state.queue.length === 0
         ? state.queue
-        : state.queue.map((waiter) => ({ ...waiter, sinceMs: 0, freshUntilMs: past(waiter.freshUntilMs) })),
-    // 0: nothing is reserved. A reservation that is over says so until the turn passes.
-    reservedUntilMs: state.reservedUntilMs <= 0 ? 0 : past(state.reservedUntilMs),
+        : state.queue.map((waiter) => ({ ...waiter, sinceMs: 0, freshUntilMs: clampToNow(waiter.freshUntilMs) })),
+    // 0 means no reservation. An expired reservation stays at NOW until the store moves on to the next waiter.
+    reservedUntilMs: state.reservedUntilMs <= 0 ? 0 : clampToNow(state.reservedUntilMs),
   }
 }
 

@@ -6,12 +6,12 @@ import * as protocol from '../../../src/protocol/protocol.js'
 import type { Model } from './explorer.js'
 import type { Guard, Rule, Scope } from './guards.js'
 import {
+  rules as baseRules,
   EMPTY_KEY_STATE,
   type KeyState,
   NOW,
   normalizeKeyState,
   remainingTicks,
-  rules as ruled,
   tick,
 } from './key-store.js'
 import {
@@ -28,28 +28,30 @@ import {
   serializeState,
 } from './lease-state.js'
 
-export function createLeaseModel(scope: Scope, off: readonly Guard[] = []): Model<State> {
-  const on = (guard: Guard) => off.length === 0 || !off.includes(guard)
-  const margin = on('margin') ? scope.margin : 0
-  const useful = scope.ttl - margin
+export function createLeaseModel(scope: Scope, disabledGuards: readonly Guard[] = []): Model<State> {
+  const isOn = (guard: Guard) => disabledGuards.length === 0 || !disabledGuards.includes(guard)
+  const margin = isOn('margin') ? scope.margin : 0
+  /** The ticks from a request to the deadline that its success sets. */
+  const usableTicks = scope.ttl - margin
   const hasLocalHandovers = scope.clients.some(({ localHandovers = 0 }) => localHandovers > 0)
-  const rules = { ...ruled, localHandover: hasLocalHandovers && on('tokenIsReserved') }
+  const rules = { ...baseRules, localHandover: hasLocalHandovers && isOn('tokenIsReserved') }
   /** Whether tokens matter in this scope. If not, states that differ only in their tokens are merged. */
-  const counts = (scope.prunings ?? 0) > 0 || hasLocalHandovers || scope.clients.some(({ writes = 0 }) => writes > 0)
+  const tracksTokens =
+    (scope.prunings ?? 0) > 0 || hasLocalHandovers || scope.clients.some(({ writes = 0 }) => writes > 0)
 
   const start: State = {
     store: EMPTY_KEY_STATE,
-    net: [],
+    inFlight: [],
     clients: scope.clients.map(
-      ({ asks, repeats = 0, renewals = 0, handovers = 0, localHandovers = 0, writes = 0 }) => ({
+      ({ acquires, repeats = 0, renewals = 0, handovers = 0, localHandovers = 0, writes = 0 }) => ({
         ...idleClientFields(),
-        text: '',
+        serialized: '',
         lost: [],
-        checked: 0,
-        claims: 0,
-        steady: 0,
-        may: {
-          ask: asks,
+        writeToken: 0,
+        claimCount: 0,
+        ticksUntilDrift: 0,
+        budget: {
+          acquire: acquires,
           repeat: repeats,
           renew: renewals,
           handOver: handovers,
@@ -72,301 +74,346 @@ export function createLeaseModel(scope: Scope, off: readonly Guard[] = []): Mode
     start,
     key: serializeState,
     check,
-    next(state, to, broken) {
-      const step = (what: string, change: (next: State) => void) => {
+    next(state, addStep, broken) {
+      const step = (action: string, change: (next: State) => void) => {
         const next = copyState(state)
         change(next)
-        forget(next)
-        to(what, next)
+        normalize(next)
+        addStep(action, next)
       }
-      for (const [i, client] of state.clients.entries()) clientSteps(state, client, i, step, broken)
-      state.net.forEach((message, place) => {
-        if (state.net.findIndex(({ text }) => text === message.text) < place) return
-        const what = message.text
-        step(`${what} arrives`, (next) => {
-          next.net.splice(place, 1)
+
+      for (const [clientIndex, client] of state.clients.entries())
+        addClientSteps(state, client, clientIndex, step, broken)
+
+      state.inFlight.forEach((message, index) => {
+        // Identical messages lead to the same state, so only the first of them is delivered.
+        if (state.inFlight.findIndex(({ text }) => text === message.text) < index) return
+        const action = message.text
+        step(`${action} arrives`, (next) => {
+          next.inFlight.splice(index, 1)
           deliver(next, message, broken)
         })
         if (state.duplicates > 0 && (message.kind === 'acquire' || message.kind === 'renew'))
-          step(`${what} arrives, and will again`, (next) => {
+          step(`${action} arrives, and will again`, (next) => {
             next.duplicates--
             deliver(next, message, broken)
           })
       })
-      operatorSteps(state, step)
-      for (const slow of subsets(state.clients)) {
-        step(slow.length === 0 ? 'a tick' : `a tick, missed by ${slow.map(clientName).join(' and ')}`, (next) =>
-          pass(next, slow),
+
+      addOperatorSteps(state, step)
+      for (const slowClients of slowClientSets(state.clients)) {
+        step(
+          slowClients.length === 0 ? 'a tick' : `a tick, missed by ${slowClients.map(clientName).join(' and ')}`,
+          (next) => passOneTick(next, slowClients),
         )
       }
     },
   }
 
-  function clientSteps(
+  function addClientSteps(
     state: State,
     client: Client,
-    i: number,
-    step: (what: string, change: (next: State) => void) => void,
+    clientIndex: number,
+    step: (action: string, change: (next: State) => void) => void,
     broken: (rule: Rule, why: string) => void,
   ): void {
-    const act = (what: string, change: (self: Client, next: State) => void) =>
-      step(`${clientName(i)} ${what}`, (next) => change(cloneClientForUpdate(next, i), next))
-    const { may } = client
-    if (client.is === 'idle' && may.ask > 0)
-      act('asks', (self, next) => {
-        self.may.ask--
-        ask(next, self, i, '')
+    const clientStep = (action: string, change: (self: Client, next: State) => void) =>
+      step(`${clientName(clientIndex)} ${action}`, (next) => change(cloneClientForUpdate(next, clientIndex), next))
+    const { budget } = client
+
+    if (client.phase === 'idle' && budget.acquire > 0)
+      clientStep('acquires', (self, next) => {
+        self.budget.acquire--
+        startAcquire(next, self, clientIndex, '')
       })
-    if (client.is === 'asking') {
-      if (may.repeat > 0)
-        act(`repeats the acquire of ${client.claim}`, (self, next) => {
-          self.may.repeat--
-          attempt(next, self, i)
+
+    if (client.phase === 'acquiring') {
+      if (budget.repeat > 0)
+        clientStep(`repeats the acquire of ${client.claim}`, (self, next) => {
+          self.budget.repeat--
+          sendAcquire(next, self, clientIndex)
         })
-      act(`gives up ${client.claim}`, (self, next) => giveUp(next, self, i))
+      clientStep(`gives up ${client.claim}`, (self, next) => giveUp(next, self, clientIndex))
     }
-    if (client.is === 'held' && client.deadline > 0 && client.before !== '')
-      act(`releases ${client.claim} before the store has answered`, (self, next) => {
-        withdrawAll(next, i, self)
+
+    if (client.phase === 'held' && client.deadline > 0 && client.previousClaim !== '')
+      clientStep(`releases ${client.claim} before the store has answered`, (self, next) => {
+        withdrawAll(next, clientIndex, self)
         Object.assign(self, idleClientFields())
       })
-    else if (client.is === 'held' && client.deadline > 0) {
-      act(`releases ${client.claim}`, (self, next) => {
-        self.is = 'releasing'
-        self.known = self.acquires > 0
-        send(next, { kind: 'release', to: i, claim: self.claim, n: self.acquires > 0 ? 2 : 1 })
+    else if (client.phase === 'held' && client.deadline > 0) {
+      clientStep(`releases ${client.claim}`, (self, next) => {
+        self.phase = 'releasing'
+        self.mayBeGranted = self.pendingAcquires > 0
+        send(next, { kind: 'release', clientIndex, claim: self.claim, sequence: self.pendingAcquires > 0 ? 2 : 1 })
       })
-      if (may.renew > 0)
-        act(`renews ${client.claim}`, (self, next) => {
-          self.may.renew--
-          self.renewals++
-          self.renews.push(useful)
-          send(next, { kind: 'renew', to: i, claim: self.claim, n: self.renews.length })
+      if (budget.renew > 0)
+        clientStep(`renews ${client.claim}`, (self, next) => {
+          self.budget.renew--
+          self.pendingRenewals++
+          self.renewalDeadlines.push(usableTicks)
+          send(next, { kind: 'renew', clientIndex, claim: self.claim, sequence: self.renewalDeadlines.length })
         })
-      if (may.handOver > 0 && (client.acquires === 0 || !on('handoverWaits')))
-        act(`hands ${client.claim} over`, (self, next) => {
-          self.may.handOver--
-          ask(next, self, i, self.claim)
+      if (budget.handOver > 0 && (client.pendingAcquires === 0 || !isOn('handoverWaits')))
+        clientStep(`hands ${client.claim} over`, (self, next) => {
+          self.budget.handOver--
+          startAcquire(next, self, clientIndex, self.claim)
         })
-      if (may.handOverLocally > 0 && client.acquires === 0 && client.renewals === 0)
-        act(`hands ${client.claim} over locally`, (self, next) => {
-          self.may.handOverLocally--
-          handOverLocally(next, self, i)
+      if (budget.handOverLocally > 0 && client.pendingAcquires === 0 && client.pendingRenewals === 0)
+        clientStep(`hands ${client.claim} over locally`, (self, next) => {
+          self.budget.handOverLocally--
+          handOverLocally(next, self, clientIndex)
         })
-      if (may.write > 0 && client.checked === 0)
-        act(`sees that it holds ${client.claim}`, (self) => {
-          self.may.write--
-          self.checked = self.token
+      if (budget.write > 0 && client.writeToken === 0)
+        clientStep(`sees that it holds ${client.claim}`, (self) => {
+          self.budget.write--
+          self.writeToken = self.token
         })
     }
-    if (client.is === 'held' && client.deadline === 0)
-      act(`sees that ${client.claim} is over`, (self, next) => lose(next, self, i, on('withdrawOverdue')))
-    if (client.is === 'releasing')
-      act(`stops waiting for the release of ${client.claim}`, (self, next) => {
-        withdraw(next, i, self.claim)
+
+    if (client.phase === 'held' && client.deadline === 0)
+      clientStep(`sees that the deadline of ${client.claim} has passed`, (self, next) =>
+        loseLease(next, self, clientIndex, isOn('withdrawOverdue')),
+      )
+
+    if (client.phase === 'releasing')
+      clientStep(`stops waiting for the release of ${client.claim}`, (self, next) => {
+        withdraw(next, clientIndex, self.claim)
         Object.assign(self, idleClientFields())
       })
-    client.lost.forEach((lost, place) => {
+
+    client.lost.forEach((lost, index) => {
       if (lost.expiry === 0) {
-        act(`reaches the expiry of ${lost.claim}`, (self, next) => {
-          if (lost.withdraw) withdrawAll(next, i, lost)
-          self.lost.splice(place, 1)
+        clientStep(`reaches the expiry of ${lost.claim}`, (self, next) => {
+          if (lost.mustWithdraw) withdrawAll(next, clientIndex, lost)
+          self.lost.splice(index, 1)
         })
       } else
-        act(`has wound down the work under ${lost.claim}`, (self, next) => {
-          if (lost.withdraw || on('withdrawOverdue')) withdrawAll(next, i, lost)
-          self.lost.splice(place, 1)
+        clientStep(`has stopped the work under ${lost.claim}`, (self, next) => {
+          if (lost.mustWithdraw || isOn('withdrawOverdue')) withdrawAll(next, clientIndex, lost)
+          self.lost.splice(index, 1)
         })
     })
-    writeSteps(state, client, act, broken)
+
+    addWriteSteps(state, client, clientStep, broken)
   }
 
-  function writeSteps(
+  /** A client that has seen that it holds the lease writes at any later time, even after it has lost the lease. */
+  function addWriteSteps(
     state: State,
-    { checked }: Client,
-    act: (what: string, change: (self: Client, next: State) => void) => void,
+    { writeToken }: Client,
+    clientStep: (action: string, change: (self: Client, next: State) => void) => void,
     broken: (rule: Rule, why: string) => void,
   ): void {
-    if (checked === 0) return
-    const token = Math.abs(checked)
+    if (writeToken === 0) return
+    const token = Math.abs(writeToken)
     const request = { token, claim: `token ${token}` }
-    const admitted = !on('fenced') || admits(state.fence, request)
-    if (checked > 0 && !on('fenceIsAtomic')) {
-      act(`reads the fence with token ${token}`, (self) => {
-        self.checked = admitted ? -token : 0
+    const isAdmitted = !isOn('fenced') || admits(state.fence, request)
+
+    if (writeToken > 0 && !isOn('fenceIsAtomic')) {
+      clientStep(`reads the fence with token ${token}`, (self) => {
+        self.writeToken = isAdmitted ? -token : 0
       })
       return
     }
-    const writes = checked < 0 || admitted
-    if (writes && token < state.highestWrittenToken)
+
+    const isWritten = writeToken < 0 || isAdmitted
+    if (isWritten && token < state.highestWrittenToken)
       broken('fence', `a write with token ${token} came after one with ${state.highestWrittenToken}`)
-    act(`writes with token ${token}`, (self, next) => {
-      self.checked = 0
-      if (!writes) return
+    clientStep(`writes with token ${token}`, (self, next) => {
+      self.writeToken = 0
+      if (!isWritten) return
       next.highestWrittenToken = Math.max(next.highestWrittenToken, token)
       if (state.fence === undefined || token > state.fence.token) next.fence = request
     })
   }
 
-  function operatorSteps(state: State, step: (what: string, change: (next: State) => void) => void): void {
+  function addOperatorSteps(state: State, step: (action: string, change: (next: State) => void) => void): void {
     if (state.revocations > 0 && remainingTicks(state.store) > 0)
       step(`an operator revokes ${state.store.claim}`, (next) => {
         next.revocations--
         const { claim } = next.store
-        next.store = normalizeKeyState(protocol.revoke(next.store, !on('revokeLetsRun'), NOW, rules).state)
-        if (!on('revokeLetsRun')) markClaimEnded(next, claim)
+        next.store = normalizeKeyState(protocol.revoke(next.store, !isOn('revokeLetsRun'), NOW, rules).state)
+        if (!isOn('revokeLetsRun')) markClaimEnded(next, claim)
       })
-    const underWay = state.net.some(isRequest)
+
+    const hasRequestInFlight = state.inFlight.some(isRequest)
     if (
       state.prunings > 0 &&
       state.store.token > 0 &&
       remainingTicks(state.store) === 0 &&
-      !(on('pruningWaits') && underWay)
+      !(isOn('pruningWaits') && hasRequestInFlight)
     )
-      step('the store forgets the record', (next) => {
+      step('the store prunes the record', (next) => {
         next.prunings--
-        next.store = protocol.emptyKeyState(on('tokensOutlivePruning') ? next.store.token : 0)
+        next.store = protocol.emptyKeyState(isOn('tokensOutlivePruning') ? next.store.token : 0)
       })
   }
 
   // The steps of a client.
 
-  function ask(next: State, self: Client, i: number, replaces: string): void {
+  function startAcquire(next: State, self: Client, clientIndex: number, replaces: string): void {
     Object.assign(self, idleClientFields())
-    self.is = 'asking'
-    self.claim = `${clientName(i).toLowerCase()}${++self.claims}`
+    self.phase = 'acquiring'
+    self.claim = `${clientName(clientIndex).toLowerCase()}${++self.claimCount}`
     self.replaces = replaces
-    attempt(next, self, i)
+    sendAcquire(next, self, clientIndex)
   }
 
-  function attempt(next: State, self: Client, i: number): void {
+  function sendAcquire(next: State, self: Client, clientIndex: number): void {
     self.attempt++
-    self.useful = useful
-    self.acquires++
-    send(next, { kind: 'acquire', to: i, claim: self.claim, n: self.attempt, replaces: self.replaces })
+    self.attemptDeadline = usableTicks
+    self.pendingAcquires++
+    send(next, { kind: 'acquire', clientIndex, claim: self.claim, sequence: self.attempt, replaces: self.replaces })
   }
 
-  /** The next local waiter holds the lease at once, and its first renewal informs the store. */
-  function handOverLocally(next: State, self: Client, i: number): void {
-    const { claim: before, token, deadline, expiry } = self
-    const rest = on('handoverKeepsDeadline') ? { deadline, expiry } : { deadline: useful, expiry: scope.ttl }
-    const claim = `${clientName(i).toLowerCase()}${++self.claims}`
+  /** The next local waiter holds the lease immediately, and its first renewal informs the store. */
+  function handOverLocally(next: State, self: Client, clientIndex: number): void {
+    const { claim: previousClaim, token, deadline, expiry } = self
+    const times = isOn('handoverKeepsDeadline') ? { deadline, expiry } : { deadline: usableTicks, expiry: scope.ttl }
+    const claim = `${clientName(clientIndex).toLowerCase()}${++self.claimCount}`
     Object.assign(self, idleClientFields(), {
-      is: 'held',
+      phase: 'held',
       claim,
-      before,
+      previousClaim,
       token: token + 1,
-      ...rest,
-      renewals: 1,
-      renews: [useful],
+      ...times,
+      pendingRenewals: 1,
+      renewalDeadlines: [usableTicks],
     })
     next.highestToken = Math.max(next.highestToken, self.token)
-    send(next, { kind: 'renew', to: i, claim, n: 1, replaces: before, token: self.token })
+    send(next, { kind: 'renew', clientIndex, claim, sequence: 1, replaces: previousClaim, token: self.token })
   }
 
-  function giveUp(next: State, self: Client, i: number): void {
-    if (on('withdrawGivenUp') && (self.acquires > 0 || self.known)) withdraw(next, i, self.claim)
-    if (self.replaces !== '' && on('withdrawPredecessor')) withdraw(next, i, self.replaces)
+  function giveUp(next: State, self: Client, clientIndex: number): void {
+    if (isOn('withdrawGivenUp') && (self.pendingAcquires > 0 || self.mayBeGranted))
+      withdraw(next, clientIndex, self.claim)
+    if (self.replaces !== '' && isOn('withdrawPredecessor')) withdraw(next, clientIndex, self.replaces)
     Object.assign(self, idleClientFields())
   }
 
   /** Ends a lost lease. Its claim has to be withdrawn if a request is still unanswered. */
-  function lose(next: State, self: Client, i: number, guarded: boolean): void {
-    const { claim, before, expiry, acquires, renewals } = self
-    const open = acquires > 0 || renewals > 0
-    if (!open && (next.store.claim === claim || next.store.claim === before)) next.claimLeftToExpire = next.store.claim
-    if (open && guarded && !on('windDown')) withdrawAll(next, i, self)
-    self.lost.push({ claim, before, expiry, acquires, renewals, withdraw: open && guarded })
+  function loseLease(next: State, self: Client, clientIndex: number, isWithdrawalOn: boolean): void {
+    const { claim, previousClaim, expiry, pendingAcquires, pendingRenewals } = self
+    const hasPendingRequest = pendingAcquires > 0 || pendingRenewals > 0
+    if (!hasPendingRequest && (next.store.claim === claim || next.store.claim === previousClaim))
+      next.claimLeftToExpire = next.store.claim
+    if (hasPendingRequest && isWithdrawalOn && !isOn('windDown')) withdrawAll(next, clientIndex, self)
+    self.lost.push({
+      claim,
+      previousClaim,
+      expiry,
+      pendingAcquires,
+      pendingRenewals,
+      mustWithdraw: hasPendingRequest && isWithdrawalOn,
+    })
     Object.assign(self, idleClientFields())
   }
 
-  function withdraw(next: State, i: number, claim: string): void {
-    send(next, { kind: 'withdraw', to: i, claim })
+  function withdraw(next: State, clientIndex: number, claim: string): void {
+    send(next, { kind: 'withdraw', clientIndex, claim })
   }
 
-  function withdrawAll(next: State, i: number, { claim, before }: Pick<Client, 'claim' | 'before'>): void {
-    if (before !== '' && on('withdrawBoth')) withdraw(next, i, before)
-    withdraw(next, i, claim)
+  function withdrawAll(
+    next: State,
+    clientIndex: number,
+    { claim, previousClaim }: Pick<Client, 'claim' | 'previousClaim'>,
+  ): void {
+    if (previousClaim !== '' && isOn('withdrawBoth')) withdraw(next, clientIndex, previousClaim)
+    withdraw(next, clientIndex, claim)
   }
 
   // The network and the store.
 
   function deliver(next: State, message: Message, broken: (rule: Rule, why: string) => void): void {
-    const { kind, to, claim, n, replaces, token: given } = message
-    const reply = (answer: Message['kind'], token = 0) => send(next, { kind: answer, to, claim, n, token })
-    const before = next.store
+    const { kind, clientIndex, claim, sequence, replaces, token: handoverToken } = message
+    const reply = (answer: Message['kind'], token = 0) =>
+      send(next, { kind: answer, clientIndex, claim, sequence, token })
+    const storeBefore = next.store
+
     switch (kind) {
       case 'acquire': {
-        const answer = storeAcquires(next, claim, replaces)
-        if (answer.is === 'granted') judgeGrant(next, before, claim, answer.token, broken)
+        const answer = applyAcquire(next, claim, replaces)
+        if (answer.is === 'granted') checkGrant(next, storeBefore, claim, answer.token, broken)
         reply(answer.is === 'granted' ? 'granted' : 'refused', answer.is === 'granted' ? answer.token : 0)
         return
       }
       case 'renew': {
+        // Without the guard, the store treats the expired lease as if it had one tick left.
         const revives =
-          !on('expiryIsFinal') && before.claim === claim && !before.revoked && remainingTicks(before) === 0
+          !isOn('expiryIsFinal') &&
+          storeBefore.claim === claim &&
+          !storeBefore.revoked &&
+          remainingTicks(storeBefore) === 0
         const { state, answer } = protocol.renew(
-          revives ? { ...before, expiresMs: NOW + 1 } : before,
-          { claim, ttlMs: scope.ttl, ...(replaces === '' ? {} : { succeeds: { claim: replaces, token: given } }) },
+          revives ? { ...storeBefore, expiresMs: NOW + 1 } : storeBefore,
+          {
+            claim,
+            ttlMs: scope.ttl,
+            ...(replaces === '' ? {} : { succeeds: { claim: replaces, token: handoverToken } }),
+          },
           NOW,
         )
-        if (replaces !== '' && before.claim === replaces && state.claim === claim) markClaimEnded(next, replaces)
+        if (replaces !== '' && storeBefore.claim === replaces && state.claim === claim) markClaimEnded(next, replaces)
         setStore(next, state)
-        if (answer.is === 'renewed' && remainingTicks(before) === 0)
+        if (answer.is === 'renewed' && remainingTicks(storeBefore) === 0)
           broken('revived', `${claim} was renewed after its expiry`)
         reply(answer.is === 'renewed' ? 'renewed' : 'lost')
         return
       }
       case 'release': {
-        const { state, answer } = protocol.release(before, claim, NOW)
+        const { state, answer } = protocol.release(storeBefore, claim, NOW)
         setStore(next, state)
-        if (answer.is === 'released' && n === 1) markClaimEnded(next, claim) // else its withdrawal is to come
+        // A release that was sent during an unanswered acquire is followed by a withdrawal, which ends the claim.
+        if (answer.is === 'released' && sequence === 1) markClaimEnded(next, claim)
         reply('released')
         return
       }
       case 'withdraw':
-        setStore(next, protocol.withdraw(before, claim, NOW, rules).state)
+        setStore(next, protocol.withdraw(storeBefore, claim, NOW, rules).state)
         markClaimEnded(next, claim)
         return
       default:
-        receive(next, cloneClientForUpdate(next, to), message)
+        receive(next, cloneClientForUpdate(next, clientIndex), message)
     }
   }
 
-  function storeAcquires(next: State, claim: string, replaces: string): { is: string; token: number } {
-    const before = next.store
+  function applyAcquire(next: State, claim: string, replaces: string): { is: string; token: number } {
+    const storeBefore = next.store
     const request = { key: 'k', claim, holder: '', ttlMs: scope.ttl }
-    const expired = before.claim === claim && claim !== '' && remainingTicks(before) === 0
-    if (expired && !on('expiredGetsNewToken') && before.lastEnded !== claim) {
-      setStore(next, { ...before, expiresMs: NOW + scope.ttl })
-      return { is: 'granted', token: before.token }
+    const hasExpired = storeBefore.claim === claim && claim !== '' && remainingTicks(storeBefore) === 0
+    if (hasExpired && !isOn('expiredGetsNewToken') && storeBefore.lastEnded !== claim) {
+      setStore(next, { ...storeBefore, expiresMs: NOW + scope.ttl })
+      return { is: 'granted', token: storeBefore.token }
     }
-    const ends = replaces !== ''
-    const { state, answer } = protocol.acquire(before, ends ? { ...request, replaces } : request, NOW, rules)
-    if (ends && before.claim === replaces) markClaimEnded(next, replaces)
-    const repeated = before.claim === claim && remainingTicks(before) > 0 && state.claim === claim
-    setStore(next, repeated && !on('repeatExtends') ? { ...state, expiresMs: before.expiresMs } : state)
+
+    const isHandover = replaces !== ''
+    const { state, answer } = protocol.acquire(storeBefore, isHandover ? { ...request, replaces } : request, NOW, rules)
+    if (isHandover && storeBefore.claim === replaces) markClaimEnded(next, replaces)
+    const isRepeat = storeBefore.claim === claim && remainingTicks(storeBefore) > 0 && state.claim === claim
+    setStore(next, isRepeat && !isOn('repeatExtends') ? { ...state, expiresMs: storeBefore.expiresMs } : state)
     return answer
   }
 
+  /** Saves the store's new state, without the ended claims whose guard is off. */
   function setStore(next: State, state: KeyState): void {
     next.store = normalizeKeyState({
       ...state,
-      ended: on('rememberWithdrawn') ? state.ended : [],
-      lastEnded: on('rememberReleased') ? state.lastEnded : '',
+      ended: isOn('rememberWithdrawn') ? state.ended : [],
+      lastEnded: isOn('rememberReleased') ? state.lastEnded : '',
     })
   }
 
-  function judgeGrant(
+  function checkGrant(
     next: State,
-    before: KeyState,
+    storeBefore: KeyState,
     claim: string,
     token: number,
     broken: (rule: Rule, why: string) => void,
   ): void {
-    const again = before.claim === claim && remainingTicks(before) > 0
-    if (!again) {
-      if (before.claim === claim && token === before.token)
+    const isRepeat = storeBefore.claim === claim && remainingTicks(storeBefore) > 0
+    if (!isRepeat) {
+      if (storeBefore.claim === claim && token === storeBefore.token)
         broken('revived', `${claim} was granted its old token after its expiry`)
       else if (token <= next.highestToken) broken('token', `${claim} was granted ${token} after ${next.highestToken}`)
       if (next.ended.includes(claim)) broken('ended holds again', `${claim} was granted after its end`)
@@ -374,140 +421,159 @@ export function createLeaseModel(scope: Scope, off: readonly Guard[] = []): Mode
     next.highestToken = Math.max(next.highestToken, token)
   }
 
-  /** A reply reaches a client. */
-  function receive(next: State, self: Client, { kind, to, claim, n, token }: Message): void {
-    const lost = self.lost.find((one) => one.claim === claim)
+  /** Handles a response at its client. */
+  function receive(next: State, self: Client, { kind, clientIndex, claim, sequence, token }: Message): void {
+    const lost = self.lost.find((lease) => lease.claim === claim)
     if (lost !== undefined) {
-      if (kind === 'granted' || kind === 'refused') lost.acquires--
-      else lost.renewals--
-      if (kind === 'renewed' && on('withdrawOverdue')) lost.withdraw = true
+      if (kind === 'granted' || kind === 'refused') lost.pendingAcquires--
+      else lost.pendingRenewals--
+      if (kind === 'renewed' && isOn('withdrawOverdue')) lost.mustWithdraw = true
       return
     }
+
     if (self.claim !== claim) return
     if (kind === 'granted' || kind === 'refused') {
-      self.acquires--
-      if (self.is === 'asking') receiveAcquireReply(next, self, to, kind === 'granted', n, token)
-    } else if (kind === 'released' && self.is === 'releasing') {
-      if (self.acquires > 0 || (self.known && on('releaseChecksFirst'))) withdraw(next, to, claim)
+      self.pendingAcquires--
+      if (self.phase === 'acquiring') receiveAcquireReply(next, self, clientIndex, kind === 'granted', sequence, token)
+    } else if (kind === 'released' && self.phase === 'releasing') {
+      if (self.pendingAcquires > 0 || (self.mayBeGranted && isOn('releaseChecksFirst')))
+        withdraw(next, clientIndex, claim)
       Object.assign(self, idleClientFields())
-    } else if (kind === 'lost' && self.is === 'held') {
-      self.renewals--
-      lose(next, self, to, on('withdrawReportedLost'))
-    } else if (kind === 'renewed' && self.is === 'held') {
-      self.renewals--
-      self.before = ''
+    } else if (kind === 'lost' && self.phase === 'held') {
+      self.pendingRenewals--
+      loseLease(next, self, clientIndex, isOn('withdrawReportedLost'))
+    } else if (kind === 'renewed' && self.phase === 'held') {
+      self.pendingRenewals--
+      self.previousClaim = ''
       if (self.deadline === 0) {
-        lose(next, self, to, on('withdrawOverdue'))
-        const now = self.lost.at(-1)
-        if (now?.claim === claim && on('withdrawOverdue')) now.withdraw = true
+        loseLease(next, self, clientIndex, isOn('withdrawOverdue'))
+        const lostLease = self.lost.at(-1)
+        if (lostLease?.claim === claim && isOn('withdrawOverdue')) lostLease.mustWithdraw = true
         return
       }
-      const sent = on('deadlineFromSend') ? (self.renews[n - 1] ?? 0) : useful
-      self.deadline = Math.max(self.deadline, sent)
-      self.expiry = Math.max(self.expiry, sent + margin)
+      const newDeadline = isOn('deadlineFromSend') ? (self.renewalDeadlines[sequence - 1] ?? 0) : usableTicks
+      self.deadline = Math.max(self.deadline, newDeadline)
+      self.expiry = Math.max(self.expiry, newDeadline + margin)
     }
   }
 
-  function receiveAcquireReply(next: State, self: Client, i: number, granted: boolean, n: number, token: number): void {
-    if (n !== self.attempt) {
-      if (granted && on('withdrawLateGrant')) self.known = true
+  function receiveAcquireReply(
+    next: State,
+    self: Client,
+    clientIndex: number,
+    isGranted: boolean,
+    sequence: number,
+    token: number,
+  ): void {
+    // The response to an earlier attempt, which has timed out.
+    if (sequence !== self.attempt) {
+      if (isGranted && isOn('withdrawLateGrant')) self.mayBeGranted = true
       return
     }
+
     self.replaces = ''
-    if (!granted) return
-    self.known = true
-    const sent = on('deadlineFromSend') ? self.useful : useful
-    if (sent === 0) {
-      giveUp(next, self, i)
+    if (!isGranted) return
+    self.mayBeGranted = true
+    const newDeadline = isOn('deadlineFromSend') ? self.attemptDeadline : usableTicks
+    if (newDeadline === 0) {
+      giveUp(next, self, clientIndex)
       return
     }
-    const { claim, acquires } = self
+
+    const { claim, pendingAcquires } = self
     Object.assign(self, idleClientFields(), {
-      is: 'held',
+      phase: 'held',
       claim,
-      acquires,
-      deadline: sent,
-      expiry: sent + margin,
+      pendingAcquires,
+      deadline: newDeadline,
+      expiry: newDeadline + margin,
       token,
     })
   }
 
-  function pass(next: State, slow: readonly number[]): void {
+  /** The clocks of `slowClients` miss this tick. */
+  function passOneTick(next: State, slowClients: readonly number[]): void {
     next.store = tick(next.store)
-    next.clients.forEach((_, i) => {
-      const client = cloneClientForUpdate(next, i)
-      client.steady = Math.max(0, client.steady - 1)
-      if (slow.includes(i)) {
-        client.steady = scope.ttl
+    next.clients.forEach((_, clientIndex) => {
+      const client = cloneClientForUpdate(next, clientIndex)
+      client.ticksUntilDrift = Math.max(0, client.ticksUntilDrift - 1)
+      if (slowClients.includes(clientIndex)) {
+        client.ticksUntilDrift = scope.ttl
         return
       }
-      const down = (ticks: number) => Math.max(0, ticks - 1)
-      client.useful = down(client.useful)
-      client.renews = client.renews.map(down)
-      client.deadline = down(client.deadline)
-      client.expiry = down(client.expiry)
-      for (const lost of client.lost) lost.expiry = down(lost.expiry)
+
+      const countDown = (ticks: number) => Math.max(0, ticks - 1)
+      client.attemptDeadline = countDown(client.attemptDeadline)
+      client.renewalDeadlines = client.renewalDeadlines.map(countDown)
+      client.deadline = countDown(client.deadline)
+      client.expiry = countDown(client.expiry)
+      for (const lost of client.lost) lost.expiry = countDown(lost.expiry)
     })
   }
 
-  function subsets(clients: readonly Client[]): number[][] {
+  /** Returns every set of clients whose clocks may miss the next tick, including the empty set. */
+  function slowClientSets(clients: readonly Client[]): number[][] {
     let sets: number[][] = [[]]
     if (!scope.drift) return sets
-    for (const [i, { steady }] of clients.entries())
-      if (steady === 0) sets = sets.concat(sets.map((set) => [...set, i]))
+    for (const [clientIndex, { ticksUntilDrift }] of clients.entries())
+      if (ticksUntilDrift === 0) sets = sets.concat(sets.map((set) => [...set, clientIndex]))
     return sets
   }
 
   /** Drops the details that cannot affect later steps, so that equivalent states are merged. */
-  function forget(next: State): void {
+  function normalize(next: State): void {
     const { clients, store } = next
-    const cares = (client: Client | undefined, claim: string) =>
+    const tracksClaim = (client: Client | undefined, claim: string) =>
       client !== undefined && (client.claim === claim || client.lost.some((lost) => lost.claim === claim))
-    next.net = next.net.filter((message) => {
-      const { kind, claim, to } = message
-      if (kind === 'withdraw' || cares(clients[to], claim)) return true
+    next.inFlight = next.inFlight.filter((message) => {
+      const { kind, claim, clientIndex } = message
+      if (kind === 'withdraw' || tracksClaim(clients[clientIndex], claim)) return true
       // An abandoned release is followed by a withdrawal, and the requests of a withdrawn claim have no effect.
       if (kind === 'release' || !isRequest(message)) return false
       return next.prunings > 0 || !store.ended.some((ended) => ended.claim === claim)
     })
-    const named = (claim: string) =>
+
+    const isReferenced = (claim: string) =>
       claim !== '' &&
-      (next.net.some((message) => message.claim === claim || message.replaces === claim) ||
-        clients.some(({ replaces, before }) => replaces === claim || before === claim) ||
-        clients.some((client) => cares(client, claim)))
-    next.ended = next.ended.filter(named)
+      (next.inFlight.some((message) => message.claim === claim || message.replaces === claim) ||
+        clients.some(({ replaces, previousClaim }) => replaces === claim || previousClaim === claim) ||
+        clients.some((client) => tracksClaim(client, claim)))
+    next.ended = next.ended.filter(isReferenced)
     if (next.claimLeftToExpire !== store.claim) next.claimLeftToExpire = ''
-    const keep = remainingTicks(store) > 0 || named(store.claim)
+
+    const keepsClaim = remainingTicks(store) > 0 || isReferenced(store.claim)
     next.store = {
       ...store,
-      token: counts ? store.token : 0,
-      claim: keep ? store.claim : '',
-      expiresMs: keep ? store.expiresMs : 0,
-      lastEnded: named(store.lastEnded) ? store.lastEnded : '',
-      ended: store.ended.length === 0 ? store.ended : store.ended.filter(({ claim }) => named(claim)),
+      token: tracksTokens ? store.token : 0,
+      claim: keepsClaim ? store.claim : '',
+      expiresMs: keepsClaim ? store.expiresMs : 0,
+      lastEnded: isReferenced(store.lastEnded) ? store.lastEnded : '',
+      ended: store.ended.length === 0 ? store.ended : store.ended.filter(({ claim }) => isReferenced(claim)),
     }
-    if (!counts) next.highestToken = 0
+    if (!tracksTokens) next.highestToken = 0
   }
 
   function check(
-    { store, net, clients, claimLeftToExpire: excused }: State,
+    { store, inFlight, clients, claimLeftToExpire }: State,
     broken: (rule: Rule, why: string) => void,
   ): void {
-    const holds = remainingTicks(store) > 0
-    const holders = clients.filter(({ is, deadline }) => is === 'held' && deadline > 0)
+    const isHeld = remainingTicks(store) > 0
+    const holders = clients.filter(({ phase, deadline }) => phase === 'held' && deadline > 0)
     if (holders.length > 1) broken('two holders', holders.map(({ claim }) => claim).join(' and '))
-    for (const { claim, before } of holders)
-      if (!holds || (store.claim !== claim && (before === '' || store.claim !== before)))
+    for (const { claim, previousClaim } of holders)
+      if (!isHeld || (store.claim !== claim && (previousClaim === '' || store.claim !== previousClaim)))
         broken('held only by the client', `${claim} considers itself the holder, the store has ${store.claim}`)
-    if (!holds) return
+
+    if (!isHeld) return
     if (!scope.drift)
       for (const lost of clients.flatMap((client) => client.lost))
-        if (lost.expiry > 0 && store.claim !== lost.claim && store.claim !== lost.before)
+        if (lost.expiry > 0 && store.claim !== lost.claim && store.claim !== lost.previousClaim)
           broken('overtaken', `${store.claim} holds while the work under ${lost.claim} stops, before its expiry`)
-    const quiet =
-      !net.some(({ kind }) => kind === 'withdraw') &&
-      clients.every(({ is, lost }) => is === 'idle' && lost.length === 0)
-    if (quiet && excused !== store.claim)
+
+    const isSettled =
+      !inFlight.some(({ kind }) => kind === 'withdraw') &&
+      clients.every(({ phase, lost }) => phase === 'idle' && lost.length === 0)
+    if (isSettled && claimLeftToExpire !== store.claim)
       broken('orphaned lease', `${store.claim} holds; no client wants it or will end it`)
   }
 }

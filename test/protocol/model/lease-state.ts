@@ -3,146 +3,174 @@ import { type KeyState, serializeKeyState } from './key-store.js'
 
 export interface Message {
   readonly kind: 'acquire' | 'renew' | 'release' | 'withdraw' | 'granted' | 'refused' | 'renewed' | 'lost' | 'released'
-  readonly to: number
+  /** The client that sends the request, or receives the response. */
+  readonly clientIndex: number
   readonly claim: string
-  /** Which attempt or renewal of the claim this is about. */
-  readonly n: number
+  /** The number of the claim's attempt or renewal. A release has 2 if an acquire was unanswered, and otherwise 1. */
+  readonly sequence: number
   /** The claim that ends in the same step: by a handover, or by a renewal that takes its place. */
   readonly replaces: string
   readonly token: number
+  /** Describes the message in a counterexample, and identifies it in the state's key. */
   readonly text: string
 }
+
 export const isRequest = ({ kind }: Pick<Message, 'kind'>) =>
   kind === 'acquire' || kind === 'renew' || kind === 'release' || kind === 'withdraw'
 
-/** A lost lease: its work may be winding down, its claim may have to be withdrawn. */
+/** A lost lease: its work may still be stopping, and its claim may have to be withdrawn. */
 export interface LostLease {
   claim: string
   /** The previous claim of a local handover that the store never confirmed. */
-  before: string
+  previousClaim: string
   expiry: number
-  acquires: number
-  renewals: number
-  withdraw: boolean
+  pendingAcquires: number
+  pendingRenewals: number
+  mustWithdraw: boolean
 }
 
+/** All times are in ticks from now, by the client's own clock. */
 export interface Client {
-  is: 'idle' | 'asking' | 'held' | 'releasing'
+  phase: 'idle' | 'acquiring' | 'held' | 'releasing'
   claim: string
   /** The number of the current attempt, and the ticks until its deadline. Earlier attempts have timed out. */
   attempt: number
-  useful: number
+  attemptDeadline: number
   /** For each renewal, the ticks until the deadline that it would set. */
-  renews: number[]
-  /** Requests that may still be on their way. */
-  acquires: number
-  renewals: number
-  known: boolean
+  renewalDeadlines: number[]
+  /** Requests that may still be in flight. */
+  pendingAcquires: number
+  pendingRenewals: number
+  /** Whether the store has granted the claim, or may still grant it, so that it has to be withdrawn. */
+  mayBeGranted: boolean
+  /** The claim that the current acquire takes over from. */
   replaces: string
   /** The previous claim of a local handover, until the store confirms it. */
-  before: string
+  previousClaim: string
+  /** The client stops work at `deadline`. `expiry` is later by the margin. */
   deadline: number
   expiry: number
   token: number
   lost: LostLease[]
-  /** The token with which it is about to write; negative once it has read the fence. */
-  checked: number
-  claims: number
-  /** Ticks until its clock may lose one again. */
-  steady: number
-  text: string
-  may: { ask: number; repeat: number; renew: number; handOver: number; handOverLocally: number; write: number }
+  /** The token with which it is about to write, or 0. It is negated once a separate read of the fence has passed. */
+  writeToken: number
+  claimCount: number
+  /** Ticks until its clock may lose another tick. */
+  ticksUntilDrift: number
+  /** Caches `serializeClient`. Empty after a change. */
+  serialized: string
+  /** How many more steps of each kind it may take. */
+  budget: { acquire: number; repeat: number; renew: number; handOver: number; handOverLocally: number; write: number }
 }
 
 export interface State {
   store: KeyState
-  net: Message[]
+  inFlight: Message[]
   clients: Client[]
-  /** The biggest token granted, and claims whose end the store has processed. */
+  /** The highest token granted, and claims whose end the store has processed. */
   highestToken: number
   ended: string[]
   /** The last claim that was lost with all its requests answered. It may simply expire, and is not an orphan. */
   claimLeftToExpire: string
   fence: { token: number; claim: string } | undefined
   highestWrittenToken: number
+  /** How many more of these events may happen. */
   duplicates: number
   revocations: number
   prunings: number
 }
 
 export const idleClientFields = () => ({
-  is: 'idle' as Client['is'],
+  phase: 'idle' as Client['phase'],
   claim: '',
   attempt: 0,
-  useful: 0,
-  renews: [] as number[],
-  acquires: 0,
-  renewals: 0,
-  known: false,
+  attemptDeadline: 0,
+  renewalDeadlines: [] as number[],
+  pendingAcquires: 0,
+  pendingRenewals: 0,
+  mayBeGranted: false,
   replaces: '',
-  before: '',
+  previousClaim: '',
   deadline: 0,
   expiry: 0,
   token: 0,
 })
 
-export const clientName = (i: number) => 'ABC'[i] ?? '?'
+export const clientName = (clientIndex: number) => 'ABC'[clientIndex] ?? '?'
 
-export function send(next: State, { kind, to, claim, n = 0, replaces = '', token = 0 }: Sent): void {
-  const text = `${kind} ${claim}${n > 1 ? ` (${n})` : ''}${replaces && ` for ${replaces}`}${token > 0 ? ` with ${token}` : ''}`
-  next.net.push({ kind, to, claim, n, replaces, token, text })
+export function send(
+  next: State,
+  { kind, clientIndex, claim, sequence = 0, replaces = '', token = 0 }: MessageFields,
+): void {
+  const sequenceText = sequence > 1 ? ` (${sequence})` : ''
+  const text = `${kind} ${claim}${sequenceText}${replaces && ` for ${replaces}`}${token > 0 ? ` with ${token}` : ''}`
+  next.inFlight.push({ kind, clientIndex, claim, sequence, replaces, token, text })
 }
-type Sent = Pick<Message, 'kind' | 'to' | 'claim'> & Partial<Message>
+type MessageFields = Pick<Message, 'kind' | 'clientIndex' | 'claim'> & Partial<Message>
 
 /** The store has processed the end of a claim. */
 export function markClaimEnded(next: State, claim: string): void {
   if (!next.ended.includes(claim)) next.ended = [...next.ended, claim].sort()
 }
 
-/** A copy, whose clients are still the old ones. */
-export const copyState = (state: State): State => ({ ...state, net: [...state.net], clients: [...state.clients] })
+/** A shallow copy. Call `cloneClientForUpdate` before changing one of its clients. */
+export const copyState = (state: State): State => ({
+  ...state,
+  inFlight: [...state.inFlight],
+  clients: [...state.clients],
+})
 
-/** A client that may be changed. */
-export function cloneClientForUpdate(next: State, i: number): Client {
-  const client = next.clients[i]
+/** Replaces a client of `next` with a copy that is safe to change, and returns it. */
+export function cloneClientForUpdate(next: State, clientIndex: number): Client {
+  const client = next.clients[clientIndex]
   if (client === undefined) throw new Error('no such client')
-  const mine = {
+  const clone = {
     ...client,
-    text: '',
-    renews: [...client.renews],
+    serialized: '',
+    renewalDeadlines: [...client.renewalDeadlines],
     lost: client.lost.map((lost) => ({ ...lost })),
-    may: { ...client.may },
+    budget: { ...client.budget },
   }
-  next.clients[i] = mine
-  return mine
+  next.clients[clientIndex] = clone
+  return clone
 }
 
-/** Clients that have not changed share their text. */
-function textOfClient(client: Client): string {
-  if (client.text !== '') return client.text
-  const { is, claim, renews, acquires, renewals, known, replaces, before, lost, may } = client
-  let text = `|${is}${claim},${client.attempt},${client.useful},${renews.join('.')},${acquires},${renewals},${known},${replaces},${before},`
-  text += `${client.deadline},${client.expiry},${client.token},${client.checked},${client.claims},${client.steady},`
-  text += `${may.ask}${may.repeat}${may.renew}${may.handOver}${may.handOverLocally}${may.write}`
-  for (const one of lost)
-    text += `,${one.claim},${one.before},${one.expiry},${one.acquires},${one.renewals},${one.withdraw}`
-  client.text = text
+/** States share their unchanged clients, so each client is serialized only once. */
+function serializeClient(client: Client): string {
+  if (client.serialized !== '') return client.serialized
+  const {
+    phase,
+    claim,
+    renewalDeadlines,
+    pendingAcquires,
+    pendingRenewals,
+    mayBeGranted,
+    replaces,
+    previousClaim,
+    lost,
+    budget,
+  } = client
+  let text = `|${phase}${claim},${client.attempt},${client.attemptDeadline},${renewalDeadlines.join('.')},`
+  text += `${pendingAcquires},${pendingRenewals},${mayBeGranted},${replaces},${previousClaim},`
+  text += `${client.deadline},${client.expiry},${client.token},${client.writeToken},`
+  text += `${client.claimCount},${client.ticksUntilDrift},`
+  text += `${budget.acquire}${budget.repeat}${budget.renew}${budget.handOver}${budget.handOverLocally}${budget.write}`
+  for (const lease of lost) {
+    text += `,${lease.claim},${lease.previousClaim},${lease.expiry},`
+    text += `${lease.pendingAcquires},${lease.pendingRenewals},${lease.mustWithdraw}`
+  }
+
+  client.serialized = text
   return text
 }
 
 export function serializeState(state: State): string {
   let text = serializeKeyState(state.store)
-  for (const message of state.net.map((one) => one.text).sort()) text += `;${message}`
-  for (const client of state.clients) text += textOfClient(client)
-  const {
-    highestToken: biggest,
-    ended,
-    claimLeftToExpire: excused,
-    fence,
-    highestWrittenToken: written,
-    duplicates,
-    revocations,
-    prunings,
-  } = state
-  return `${text}|${biggest},${ended.join('.')},${excused},${fence?.token},${written},${duplicates},${revocations},${prunings}`
+  for (const messageText of state.inFlight.map((message) => message.text).sort()) text += `;${messageText}`
+  for (const client of state.clients) text += serializeClient(client)
+
+  const { highestToken, ended, claimLeftToExpire, fence, highestWrittenToken, duplicates, revocations, prunings } =
+    state
+  text += `|${highestToken},${ended.join('.')},${claimLeftToExpire},${fence?.token},${highestWrittenToken},`
+  return `${text}${duplicates},${revocations},${prunings}`
 }
