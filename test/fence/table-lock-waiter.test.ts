@@ -57,7 +57,7 @@ it('while the table is locked, all calls of a pool share one probe a second', as
   expect(new Set(await clock.advanceUntil(Promise.all(calls), 2_000))).toEqual(new Set(['in']))
 })
 
-it('a slow probe that reports a lock after the table is free does not keep calls waiting', async () => {
+it('calls run concurrently again, even if a slow probe reports a lock after the table is free', async () => {
   const { clock, isLocked, calls, startCall } = await startWaitingCalls()
 
   // One probe hangs, a later one finds the table free, and only then does the first report the lock.

@@ -117,7 +117,7 @@ it("the application's lock timeout ends the wait, but not before the waiter has 
   expect(behindUnknown.events).toMatchObject([{ because: 'other-transaction', connections: [7] }])
 })
 
-it('a long wait is reported on the diagnostics channel or else as a warning, and no timer outlives a wait', async () => {
+it('a long wait is reported on the diagnostics channel or else as a warning, and no wait leaks a timer', async () => {
   const clock = new VirtualClock()
   const warnings = captureWarnings()
   const channelEvents: unknown[] = []

@@ -1,4 +1,5 @@
-// The shutdown in real processes, with real signals. production.test.ts adds keep-alive traffic and a database.
+// Runs `shutdownOnSignals` in child processes, and sends them real signals. test/production.test.ts adds keep-alive
+// traffic and a database.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { request } from 'node:http'
@@ -7,7 +8,7 @@ import { fastStartEnv } from '../runner/fast-start.js'
 import { ROOT } from '../runner/projects.js'
 import { waitUntil } from '../servers/waiting.js'
 
-/** Its timer would keep the program alive without the shutdown's exit. */
+/** The start of every program. Its interval keeps the program alive unless the shutdown exits. */
 const PRELUDE = `
 import { once } from 'node:events'
 import { createServer } from 'node:http'
@@ -19,23 +20,27 @@ const hang = () => new Promise(() => {})
 const fail = () => { throw new Error('broken') }
 setInterval(() => {}, 60_000)`
 
-async function start(source: string) {
+/** Runs `source` after the prelude, and resolves once the program has printed `started`. */
+async function startProgram(source: string) {
   const code = `${PRELUDE}\n${source}\nconsole.log('started')`
   const child = spawn(process.execPath, ['--input-type=module', '--eval', code], { cwd: ROOT, env: fastStartEnv() })
   onTestFinished(() => void child.kill('SIGKILL'))
+
   const output = { stdout: '', stderr: '' }
-  for (const name of ['stdout', 'stderr'] as const) child[name].on('data', (text) => (output[name] += text))
+  for (const stream of ['stdout', 'stderr'] as const) child[stream].on('data', (text) => (output[stream] += text))
   const closed = once(child, 'close')
-  const prints = (pattern: RegExp) =>
+  const waitForOutput = (pattern: RegExp) =>
     waitUntil(`the program prints ${pattern}`, () => {
       expect(child.exitCode, output.stderr).toBeNull()
       return pattern.exec(output.stdout)
     })
-  await prints(/started\n/)
+
+  await waitForOutput(/started\n/)
   return {
     child,
-    prints,
-    async result() {
+    waitForOutput,
+    /** `lines` is the output after `started`, and `exit` is the exit code or the fatal signal. */
+    async waitForExit() {
       const [code, signal] = await closed
       const lines = output.stdout.replace(/.*started\n/s, '').match(/.+/g) ?? []
       return { lines, exit: code ?? signal, stderr: output.stderr }
@@ -43,25 +48,31 @@ async function start(source: string) {
   }
 }
 
-it('importing the package leaves the signals alone', async () => {
-  const { child, result } = await start('')
+it('a program that does not call shutdownOnSignals is still killed by SIGTERM', async () => {
+  const { child, waitForExit } = await startProgram('')
+
   child.kill('SIGTERM')
-  expect((await result()).exit).toBe('SIGTERM')
+
+  expect((await waitForExit()).exit).toBe('SIGTERM')
 })
 
-it('repeated signals neither restart nor cut off the shutdown, and the exit code of the application stays', async () => {
-  const { child, prints, result } = await start(`
+it('repeated signals neither restart nor interrupt the shutdown, and process.exitCode is kept', async () => {
+  const { child, waitForOutput, waitForExit } = await startProgram(`
     process.exitCode = 7
     const worker = { close: () => (console.log('worker'), once(process.stdin, 'data')) }
     shutdownOnSignals({ leases, workers: [worker], close, timeoutMs: 600_000 })`)
+
+  // The worker keeps the shutdown waiting until it reads from stdin.
   child.kill('SIGINT')
-  await prints(/worker/)
+  await waitForOutput(/worker/)
   child.kill('SIGINT')
   child.kill('SIGTERM')
   child.stdin.write('finish')
-  expect(await result()).toEqual({ lines: ['worker', 'close'], exit: 7, stderr: '' })
+
+  expect(await waitForExit()).toEqual({ lines: ['worker', 'close'], exit: 7, stderr: '' })
 })
 
+// A worker or a server that is only slow is part of an ordinary deploy, so the exit code stays 0.
 it.each([
   ['a worker hangs', 0, 'options.workers = [{ close: hang }]', 'workers[0].close() is still pending'],
   ['a worker throws', 1, 'options.workers = [{ close: fail }]', 'workers[0].close() failed: Error: broken'],
@@ -75,21 +86,23 @@ it.each([
   ],
   ['the client hangs', 1, 'leases.close = hang', 'leases.close() is still pending'],
   ['the client throws', 1, 'leases.close = fail', 'leases.close() failed: Error: broken'],
-  ['cutting connections throws', 1, 'options.server.closeAllConnections = fail', 'server.closeAllConnections() failed'],
+  ['closeAllConnections throws', 1, 'options.server.closeAllConnections = fail', 'server.closeAllConnections() failed'],
   ['close hangs', 1, 'options.close = () => hang(close())', 'close() is still pending'],
   ['close rejects', 1, 'options.close = async () => fail(close())', 'close() failed: Error: broken'],
-])('if %s, the step is named, close runs, and the exit code is %i', async (_, exit, fault, message) => {
-  const { child, result } = await start(`
+])('if %s, the step is logged, close runs, and the exit code is %i', async (_, exit, faultSource, message) => {
+  const { child, waitForExit } = await startProgram(`
     const options = { leases, server: createServer(), close, timeoutMs: 300 }
-    ${fault}
+    ${faultSource}
     shutdownOnSignals(options)`)
+
   child.kill('SIGTERM')
+
   const stderr = expect.stringContaining(`Holdfast shutdown: ${message}`)
-  expect(await result()).toEqual({ lines: ['close'], exit, stderr })
+  expect(await waitForExit()).toEqual({ lines: ['close'], exit, stderr })
 })
 
-/** A job that finishes only after an uncaught error. A monitor does not keep that error from ending the process. */
-const JOB = `
+/** A job that finishes only after an uncaught error. Listening to the monitor event does not catch that error. */
+const JOB_SOURCE = `
   const uncaught = once(process, 'uncaughtExceptionMonitor')
   await new Promise((held) => leases.hold('job', async () => {
     held()
@@ -111,29 +124,34 @@ it.each([
     const lease = await leases.acquire('import')
     spawn('cat', { signal: lease.signal }).on('close', () => lease.release())`,
   ],
-])('the uncaught error of %s that the shutdown aborts cuts off neither a job nor close', async (_, source) => {
-  const { child, result } = await start(`${JOB}\n${source}`)
+])('if aborting %s causes an uncaught error, a job and close still finish', async (_, source) => {
+  const { child, waitForExit } = await startProgram(`${JOB_SOURCE}\n${source}`)
+
   child.kill('SIGTERM')
+
   const stderr = expect.stringContaining('Holdfast shutdown: continuing after an uncaught error:')
-  expect(await result()).toEqual({ lines: ['finished', 'close'], exit: 1, stderr })
+  expect(await waitForExit()).toEqual({ lines: ['finished', 'close'], exit: 1, stderr })
 })
 
-const onExpress = (name: string) => `
-  import express from '${name}'
+const expressServerSource = (packageName: string) => `
+  import express from '${packageName}'
   const handler = async (_, response) => response.send(await pay(response.locals.run))
   const server = createServer(express().post('/', http.expressIdempotent(slowRecords, options), handler))`
 
-const SERVERS = {
-  'expressIdempotent on Express 4': onExpress('express4'),
-  'expressIdempotent on Express 5': onExpress('express'),
+/** Each defines `server`, whose idempotent handler calls `pay`. The test below defines the other names. */
+const SERVER_SOURCES = {
+  'expressIdempotent on Express 4': expressServerSource('express4'),
+  'expressIdempotent on Express 5': expressServerSource('express'),
   fastifyIdempotent: `
     import fastify from 'fastify'
-    const app = fastify().post('/', http.fastifyIdempotent(slowRecords, options), (request) => pay(http.fastifyRun(request)))
+    const app = fastify().post('/', http.fastifyIdempotent(slowRecords, options),
+      (request) => pay(http.fastifyRun(request)))
     const { server } = await app.ready()`,
   honoIdempotent: `
     import { createAdaptorServer } from '@hono/node-server'
     import { Hono } from 'hono'
-    const app = new Hono().post('/', http.honoIdempotent(slowRecords, options), async (c) => c.text(await pay(c.get('run'))))
+    const app = new Hono().post('/', http.honoIdempotent(slowRecords, options),
+      async (c) => c.text(await pay(c.get('run'))))
     const server = createAdaptorServer(app)`,
   idempotent: `
     import { createAdaptorServer } from '@hono/node-server'
@@ -141,10 +159,13 @@ const SERVERS = {
     const server = createAdaptorServer({ fetch: (request) => handler(request) })`,
 }
 
-it.each(Object.entries(SERVERS))(
+// The handler starts a payment, then the signal arrives and the client disconnects. The payment continues only after
+// the server has closed, and both it and the write of its record outlast several of the shutdown's polls. `close`
+// prints the state of the record.
+it.each(Object.entries(SERVER_SOURCES))(
   '%s: a payment whose client has disconnected is recorded before close',
-  async (_, server) => {
-    const { child, prints, result } = await start(`
+  async (_, serverSource) => {
+    const { child, waitForOutput, waitForExit } = await startProgram(`
     import * as http from 'holdfast/http'
     // No limit expires, however slow the machine is.
     const { setTimer } = systemClock
@@ -161,16 +182,19 @@ it.each(Object.entries(SERVERS))(
       await once(server, 'close').then(outlastPolls)
       return leases.hold('order', () => 'paid')
     }
-    ${server}
+    ${serverSource}
     shutdownOnSignals({ leases, server, close: async () => console.log((await slowRecords.inspect(key)).state) })
     await once(server.listen(0, '127.0.0.1'), 'listening')
     console.log('port', String(server.address().port))`)
-    const [, port] = await prints(/port (\d+)/)
+    const [, port] = await waitForOutput(/port (\d+)/)
+
     const post = request({ host: '127.0.0.1', port, method: 'POST', headers: { 'idempotency-key': 'order-1' } })
     post.on('error', () => {}).end()
-    await prints(/charging/)
+    await waitForOutput(/charging/)
+
     child.kill('SIGTERM')
     post.destroy()
-    expect(await result()).toEqual({ lines: ['charging', 'done'], exit: 0, stderr: '' })
+
+    expect(await waitForExit()).toEqual({ lines: ['charging', 'done'], exit: 0, stderr: '' })
   },
 )

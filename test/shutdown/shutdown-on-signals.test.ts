@@ -1,4 +1,12 @@
-// The order, limits and exit codes of the shutdown, in virtual time.
+// Covers the order, timeouts and exit codes of the graceful shutdown, with a fake process and a virtual clock. The
+// expected times follow from its steps (see src/shutdown/shutdown-on-signals.ts), which by default have 25 s in all:
+//
+// 1. Close the server and the workers (10 s).
+// 2. Call `leases.close()`, which aborts the jobs and waits `drainMs` for them (10 s).
+// 3. Wait for step 1 again (2 s), and then cut the connections.
+// 4. Call the application's `close` (the remaining time), and exit.
+//
+// The "reserve" is the last fifth of `timeoutMs`, at most 5 s, which steps 1 and 2 leave for the others.
 import { EventEmitter, once } from 'node:events'
 import { createServer } from 'node:http'
 import express from 'express'
@@ -9,246 +17,288 @@ import { installShutdown } from '../../src/shutdown/shutdown-on-signals.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 
-const never = () => new Promise<void>(() => {})
+const hang = () => new Promise<void>(() => {})
 
 afterEach(() => void vi.restoreAllMocks())
 
-function stage(drainMs?: number) {
+function createFixture(drainMs?: number) {
   const clock = new VirtualClock({ monoMs: 0 })
   const store = memoryStore({ clock })
   const leases = createLeases({ store, clock, drainMs, onEvent: () => {} })
-  const history: string[] = []
-  const note = (event: string) => void history.push(`${event} at ${clock.monoMs()}`)
-  const child = Object.assign(new EventEmitter(), { exitCode: 0, exit: (): void => note(`exit ${child.exitCode}`) })
-  const errors = vi.spyOn(console, 'error').mockImplementation(() => {})
+  const timeline: string[] = []
+  const record = (event: string) => void timeline.push(`${event} at ${clock.monoMs()}`)
+  const fakeProcess = Object.assign(new EventEmitter(), {
+    exitCode: 0,
+    exit: (): void => record(`exit ${fakeProcess.exitCode}`),
+  })
+  const consoleError = vi.spyOn(console, 'error').mockImplementation(() => {})
+
   return {
     clock,
     store,
     leases,
-    child,
-    note,
-    logged: () => errors.mock.calls.map((parts) => parts.join(' ').replace('Holdfast shutdown: ', '')),
+    fakeProcess,
+    record,
+    loggedErrors: () => consoleError.mock.calls.map((parts) => parts.join(' ').replace('Holdfast shutdown: ', '')),
     install: (options: ShutdownOptions = {}) =>
-      installShutdown(child, clock, { leases, close: () => note('close'), ...options }),
+      installShutdown(fakeProcess, clock, { leases, close: () => record('close'), ...options }),
     hangingClose() {
-      note('close')
-      return never()
+      record('close')
+      return hang()
     },
+    /** Takes a lease that is never released, and records when it is aborted. */
     async startHungJob() {
       const { signal } = await leases.acquire('hung')
-      signal.addEventListener('abort', () => note('abort'))
+      signal.addEventListener('abort', () => record('abort'))
     },
-    async stop(signal = 'SIGTERM') {
-      child.emit(signal)
+    /** Sends the signal, outwaits every timeout, and returns the timeline, such as `close at 0, exit 0 at 0`. */
+    async shutDown(signal = 'SIGTERM') {
+      fakeProcess.emit(signal)
       await clock.advance(700_000)
-      return history.join(', ')
+      return timeline.join(', ')
     },
   }
 }
 
-describe('the limits', () => {
+describe('timeouts', () => {
   it.each(['SIGINT', 'SIGTERM'])('an idle program exits immediately and silently at %s', async (signal) => {
-    const { install, stop, logged } = stage()
+    const { install, shutDown, loggedErrors } = createFixture()
     install()
-    expect([await stop(signal), logged()]).toEqual(['close at 0, exit 0 at 0', []])
+
+    expect(await shutDown(signal)).toBe('close at 0, exit 0 at 0')
+    expect(loggedErrors()).toEqual([])
   })
 
+  // Step 1 gets the time that drainMs and the reserve leave, but at least the lesser of 10 s and 40% of timeoutMs.
   it.each([
     [undefined, undefined, 'abort at 10000, close at 22000, exit 1 at 25000'],
     [undefined, 9_000, 'abort at 3600, close at 7920, exit 1 at 9000'],
     [undefined, 120_000, 'abort at 105000, close at 117000, exit 1 at 120000'],
     [600_000, undefined, 'abort at 10000, close at 612000, exit 1 at 615000'],
     [600_000, 60_000, 'abort at 10000, close at 57000, exit 1 at 60000'],
-  ])('with drainMs %s and timeoutMs %s, and every step hanging: %s', async (drainMs, timeoutMs, expected) => {
-    const { install, stop, startHungJob, hangingClose } = stage(drainMs)
+  ])('with drainMs %s and timeoutMs %s, and every step hanging: %s', async (drainMs, timeoutMs, expectedTimeline) => {
+    const { install, shutDown, startHungJob, hangingClose } = createFixture(drainMs)
     await startHungJob()
-    install({ workers: [{ close: never }], close: hangingClose, timeoutMs })
-    expect(await stop()).toBe(expected)
+    install({ workers: [{ close: hang }], close: hangingClose, timeoutMs })
+
+    expect(await shutDown()).toBe(expectedTimeline)
   })
 
   it('without leases, a hanging close gets 25 seconds', async () => {
-    const { install, stop, logged } = stage()
-    install({ leases: undefined, close: never })
-    expect([await stop(), logged()]).toEqual(['exit 1 at 25000', ['close() is still pending after a wait of 25 s']])
+    const { install, shutDown, loggedErrors } = createFixture()
+    install({ leases: undefined, close: hang })
+
+    expect(await shutDown()).toBe('exit 1 at 25000')
+    expect(loggedErrors()).toEqual(['close() is still pending after a wait of 25 s'])
   })
 
-  it('once a job has lost its lease, only the reserve remains of a long timeoutMs', async () => {
-    const { install, stop, startHungJob, hangingClose } = stage()
+  it('once a job has outlived drainMs and lost its lease, a long timeoutMs is cut to the reserve', async () => {
+    const { install, shutDown, startHungJob, hangingClose } = createFixture()
     await startHungJob()
     install({ close: hangingClose, timeoutMs: 120_000 })
-    expect(await stop()).toBe('abort at 0, close at 10000, exit 1 at 15000')
+
+    expect(await shutDown()).toBe('abort at 0, close at 10000, exit 1 at 15000')
   })
 
   it('a client that is already closing with a longer drainMs leaves time for close', async () => {
-    const { install, stop, startHungJob, leases } = stage()
+    const { install, shutDown, startHungJob, leases } = createFixture()
     await startHungJob()
     leases.close({ drainMs: 600_000 }).catch(() => {})
-    install({ workers: [{ close: never }] })
-    expect(await stop()).toBe('abort at 0, close at 23750, exit 1 at 23750')
+    install({ workers: [{ close: hang }] })
+
+    // Step 2 times out at 22.5 s, and step 3 then takes half of the remaining 2.5 s.
+    expect(await shutDown()).toBe('abort at 0, close at 23750, exit 1 at 23750')
   })
 
   it('a store that hangs while it closes does not fail the shutdown', async () => {
-    const { install, stop, store } = stage()
-    store.close = never
+    const { install, shutDown, store } = createFixture()
+    store.close = hang
     install()
-    expect(await stop()).toBe('close at 12000, exit 0 at 12000')
+
+    // The client stops waiting for its store before step 2 times out.
+    expect(await shutDown()).toBe('close at 12000, exit 0 at 12000')
   })
 
   it('after the event loop was blocked beyond timeoutMs, the client still closes', async () => {
-    const { install, stop, clock, leases } = stage()
+    const { install, shutDown, clock, leases } = createFixture()
     install({ workers: [{ close: () => clock.block(30_000) }] })
-    expect(await stop()).toBe('close at 30000, exit 0 at 30000')
+
+    expect(await shutDown()).toBe('close at 30000, exit 0 at 30000')
     await expect(leases.acquire('late')).rejects.toMatchObject({ code: 'CLOSED' })
   })
 })
 
-describe('the workers and the server', () => {
-  it('a slow worker is named, connections are cut before close, and the exit code stays 0', async () => {
-    const { install, stop, logged, note } = stage()
-    const server = Object.assign(createServer(), { closeAllConnections: () => note('cut') })
-    install({ server, workers: [{ close() {} }, { close: never }] })
-    expect(await stop()).toBe('cut at 12000, close at 12000, exit 0 at 12000')
-    expect(logged()).toEqual([
+describe('workers and the server', () => {
+  it('a slow worker is logged, connections are cut before close, and the exit code stays 0', async () => {
+    const { install, shutDown, loggedErrors, record } = createFixture()
+    const server = Object.assign(createServer(), { closeAllConnections: () => record('cut') })
+    install({ server, workers: [{ close() {} }, { close: hang }] })
+
+    expect(await shutDown()).toBe('cut at 12000, close at 12000, exit 0 at 12000')
+    expect(loggedErrors()).toEqual([
       'workers[1].close() is still pending after a wait of 10 s; the shutdown continues',
       'workers[1].close() is still pending after a wait of 2 s; its work will be cut off',
     ])
   })
 
-  it('a worker that was added after the call can take a lock, and record its aborted job', async () => {
-    const { install, stop, leases, clock, note } = stage()
+  it('a worker that is added after the installation can take a lock, and record that its job was aborted', async () => {
+    const { install, shutDown, leases, clock, record } = createFixture()
     const workers = new Set<{ close(): unknown }>()
     install({ workers })
     workers.add({
       async close() {
         await leases.hold('job', ({ signal }) => once(signal, 'abort'))
         await new Promise<void>((resolve) => clock.setTimer(500, resolve))
-        note('recorded')
+        record('recorded')
       },
     })
-    expect(await stop()).toBe('recorded at 10500, close at 10500, exit 0 at 10500')
+
+    // Step 2 aborts the job at 10 s, and step 3 waits for the worker.
+    expect(await shutDown()).toBe('recorded at 10500, close at 10500, exit 0 at 10500')
   })
 
   it('a schedule still starts runs while a worker closes', async () => {
-    const { install, stop, leases } = stage()
-    const ran = new Promise((resolve) => leases.schedule('tick', 1_000, { maxLateMs: 0 }, resolve))
-    install({ workers: [{ close: () => ran }] })
-    expect(await stop()).toMatch(/^close at \d{4}, exit 0/)
+    const { install, shutDown, leases } = createFixture()
+    const firstRun = new Promise((resolve) => leases.schedule('tick', 1_000, { maxLateMs: 0 }, resolve))
+    install({ workers: [{ close: () => firstRun }] })
+
+    // Without a run, the worker would hang, and close would start only at 12 s.
+    expect(await shutDown()).toMatch(/^close at \d{4}, exit 0/)
   })
 
   it('an iterable of workers is read only at the signal, and its error stops no later step', async () => {
-    const { install, stop, logged } = stage()
+    const { install, shutDown, loggedErrors } = createFixture()
     function* workers() {
       yield { close() {} }
       throw new Error('broken')
     }
     install({ workers: workers() })
-    expect(await stop()).toBe('close at 0, exit 1 at 0')
-    expect(logged()).toEqual(['reading workers failed: Error: broken'])
+
+    expect(await shutDown()).toBe('close at 0, exit 1 at 0')
+    expect(loggedErrors()).toEqual(['reading workers failed: Error: broken'])
   })
 })
 
-describe('sockets that outlast step 3', () => {
-  function stageWithSocket(options: ShutdownOptions) {
-    const staged = stage()
+describe('sockets that are still open when close starts', () => {
+  /** A hung worker delays `close` until 12 s. The socket has read a byte, so it is not destroyed as unused. */
+  function installWithSocket(options: ShutdownOptions) {
+    const fixture = createFixture()
     const server = createServer()
-    const socket = Object.assign(new EventEmitter(), { bytesRead: 1, destroy: () => staged.note('destroy') })
-    staged.install({ server: server.removeAllListeners('connection'), workers: [{ close: never }], ...options })
+    const socket = Object.assign(new EventEmitter(), { bytesRead: 1, destroy: () => fixture.record('destroy') })
+    fixture.install({ server: server.removeAllListeners('connection'), workers: [{ close: hang }], ...options })
     server.emit('connection', socket)
-    return staged
+    return fixture
   }
 
-  it('a socket is destroyed when close has used half of its time', async () => {
-    expect(await stageWithSocket({ close: never }).stop()).toBe('destroy at 18500, exit 1 at 25000')
+  it('an open socket is destroyed when close has used half of its time', async () => {
+    expect(await installWithSocket({ close: hang }).shutDown()).toBe('destroy at 18500, exit 1 at 25000')
   })
 
-  it('if close finishes sooner, the socket is left to the exit', async () => {
-    expect(await stageWithSocket({}).stop()).toBe('close at 12000, exit 0 at 12000')
+  it('an open socket is not destroyed if close finishes within half of its time', async () => {
+    expect(await installWithSocket({}).shutDown()).toBe('close at 12000, exit 0 at 12000')
   })
 })
 
 describe('uncaught errors', () => {
-  it('uncaught errors are caught from step 2 to step 4, so that a failing exit listener ends the process', async () => {
-    const { install, stop, child, leases } = stage()
-    const counts: number[] = []
-    const count = async () => void counts.push(child.listenerCount('uncaughtException'))
-    leases.close = count
-    child.exit = count
-    install({ workers: [{ close: count }], close: count })
-    await stop()
-    expect(counts).toEqual([0, 1, 1, 0])
+  it('uncaught errors are caught only in steps 2 to 4, so that a failing exit listener ends the process', async () => {
+    const { install, shutDown, fakeProcess, leases } = createFixture()
+    const listenerCounts: number[] = []
+    const countListeners = async () => void listenerCounts.push(fakeProcess.listenerCount('uncaughtException'))
+    leases.close = countListeners
+    fakeProcess.exit = countListeners
+    install({ workers: [{ close: countListeners }], close: countListeners })
+
+    await shutDown()
+
+    // In order: the worker's close, leases.close, the application's close, and the exit.
+    expect(listenerCounts).toEqual([0, 1, 1, 0])
   })
 
   it('a program with its own listener for uncaught errors keeps its exit code', async () => {
-    const { install, stop, child, logged } = stage()
-    install({ close: () => child.emit('uncaughtException', new Error('broken')) })
-    child.on('uncaughtException', () => {})
-    expect([await stop(), logged()]).toEqual(['exit 0 at 0', []])
+    const { install, shutDown, fakeProcess, loggedErrors } = createFixture()
+    install({ close: () => fakeProcess.emit('uncaughtException', new Error('broken')) })
+    fakeProcess.on('uncaughtException', () => {})
+
+    expect(await shutDown()).toBe('exit 0 at 0')
+    expect(loggedErrors()).toEqual([])
   })
 
-  it.each([Error, String])('only ten uncaught errors are logged, without their passwords (%o)', async (create) => {
-    const { install, stop, child, logged } = stage()
+  it.each([Error, String])('only ten uncaught errors are logged, without their passwords (%o)', async (createError) => {
+    const { install, shutDown, fakeProcess, loggedErrors } = createFixture()
     install({
       close() {
-        for (let i = 0; i < 11; i++) child.emit('uncaughtException', create('postgres://app:secret@db.test'))
+        for (let i = 0; i < 11; i++) fakeProcess.emit('uncaughtException', createError('postgres://app:secret@db.test'))
       },
     })
-    expect(await stop()).toBe('exit 1 at 0')
-    expect(logged()).toEqual(Array(10).fill(expect.stringContaining('postgres://app:***@db.test')))
+
+    expect(await shutDown()).toBe('exit 1 at 0')
+    expect(loggedErrors()).toEqual(Array(10).fill(expect.stringContaining('postgres://app:***@db.test')))
   })
 })
 
-it('if timeoutMs cuts a job off, the error and the warning name that option too', async () => {
-  const { install, stop, clock, store, logged } = stage()
-  const warnings = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
+it('if timeoutMs interrupts a job, the error and the warning name both drainMs and timeoutMs', async () => {
+  const { install, shutDown, clock, store, loggedErrors } = createFixture()
+  const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
   const leases = createLeases({ store, clock, drainMs: 600_000 })
   await leases.acquire('hung')
   install({ leases, timeoutMs: 9_000 })
-  await stop()
+
+  await shutDown()
+
   const advice = expect.stringMatching(/drainMs.*timeoutMs/)
-  expect([...logged(), ...warnings.mock.calls.map((parts) => JSON.stringify(parts))]).toEqual([advice, advice])
+  expect(loggedErrors()).toEqual([advice])
+  expect(emitWarning.mock.calls.map((parts) => JSON.stringify(parts))).toEqual([advice])
 })
 
-describe('the signals', () => {
-  it('an earlier once listener gets the reserve, on a timer that lets the process exit sooner', async () => {
-    const { install, stop, child, clock } = stage()
-    child.once('SIGTERM', () => {})
+describe('signal listeners', () => {
+  it('an earlier once listener delays the exit by the reserve, on a timer that keeps no process alive', async () => {
+    const { install, shutDown, fakeProcess, clock } = createFixture()
+    fakeProcess.once('SIGTERM', () => {})
     install()
-    child.emit('SIGTERM')
+    fakeProcess.emit('SIGTERM')
     await clock.advance(1)
-    expect([clock.keepsAlive, await stop()]).toEqual([false, 'close at 0, exit 0 at 5000'])
+
+    expect(clock.keepsAlive).toBe(false)
+    expect(await shutDown()).toBe('close at 0, exit 0 at 5000')
   })
 
-  it('another listener does not extend timeoutMs', async () => {
-    const { install, stop, child } = stage()
-    child.on('SIGTERM', () => {})
-    install({ close: never })
-    expect(await stop()).toBe('exit 1 at 25000')
+  it('another signal listener does not extend timeoutMs', async () => {
+    const { install, shutDown, fakeProcess } = createFixture()
+    fakeProcess.on('SIGTERM', () => {})
+    install({ close: hang })
+
+    expect(await shutDown()).toBe('exit 1 at 25000')
   })
 
-  it("a second call replaces the first with a warning, and removes its server's listeners", async () => {
-    const { install, stop, note } = stage()
-    const warnings = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
+  it('a second installation warns, replaces the first, and removes the listeners from its server', async () => {
+    const { install, shutDown, record } = createFixture()
+    const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
     const server = createServer(() => {})
-    install({ server, close: () => note('first') })
+    install({ server, close: () => record('first') })
     install()
-    expect([await stop(), server.listenerCount('request')]).toEqual(['close at 0, exit 0 at 0', 1])
-    expect(warnings.mock.calls.map(([, options]) => options)).toMatchObject([{ code: 'HOLDFAST_SHUTDOWN_REPLACED' }])
+
+    expect(await shutDown()).toBe('close at 0, exit 0 at 0')
+    expect(server.listenerCount('request')).toBe(1) // only the application's handler
+    expect(emitWarning.mock.calls.map(([, options]) => options)).toMatchObject([{ code: 'HOLDFAST_SHUTDOWN_REPLACED' }])
   })
 
-  it('a call and a signal during the shutdown do not start a second one', async () => {
-    const { install, stop, child } = stage()
-    install({ workers: [{ close: never }] })
-    child.emit('SIGINT')
+  it('another installation and signal during the shutdown do not start a second one', async () => {
+    const { install, shutDown, fakeProcess } = createFixture()
+    install({ workers: [{ close: hang }] })
+    fakeProcess.emit('SIGINT')
     install()
-    expect(await stop()).toBe('close at 12000, exit 0 at 12000')
+
+    expect(await shutDown()).toBe('close at 12000, exit 0 at 12000')
   })
 })
 
 it("a step's error is logged without its password", async () => {
-  const { install, stop, logged } = stage()
+  const { install, shutDown, loggedErrors } = createFixture()
   install({ close: () => Promise.reject(new Error('cannot reach postgres://app:secret@db.test/shop')) })
-  await stop()
-  expect(logged()).toEqual(['close() failed: Error: cannot reach postgres://app:***@db.test/shop'])
+
+  await shutDown()
+
+  expect(loggedErrors()).toEqual(['close() failed: Error: cannot reach postgres://app:***@db.test/shop'])
 })
 
 it.each<[string, string, unknown]>([
@@ -264,14 +314,18 @@ it.each<[string, string, unknown]>([
   ['a string', 'timeoutMs', '9000'],
   ['0', 'timeoutMs', 0],
   ['Infinity', 'timeoutMs', Number.POSITIVE_INFINITY],
-])('%s as %s is rejected at the call, which installs nothing', (_, option, value) => {
-  const { install, child } = stage()
+])('%s as the %s option is rejected immediately, and no listener is installed', (_, option, value) => {
+  const { install, fakeProcess } = createFixture()
+
   expect(() => install({ [option]: value })).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT', option }))
-  expect(child.eventNames()).toEqual([])
+  expect(fakeProcess.eventNames()).toEqual([])
 })
 
 it('a client or a server in place of the options is rejected, although it has a close method', () => {
-  const { child, clock, leases } = stage()
-  for (const wrong of [leases, createServer()])
-    expect(() => installShutdown(child, clock, wrong)).toThrow('options must be an object such as { leases, server }')
+  const { fakeProcess, clock, leases } = createFixture()
+
+  for (const wrongOptions of [leases, createServer()])
+    expect(() => installShutdown(fakeProcess, clock, wrongOptions)).toThrow(
+      'options must be an object such as { leases, server }',
+    )
 })
