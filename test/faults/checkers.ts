@@ -11,6 +11,7 @@ export interface HoldingPeriod {
 
 /** A grant, with the times of its request and its reply. */
 export interface TimedGrant {
+  /** The key. */
   readonly granted: string
   readonly token: number
   readonly holder: string
@@ -25,52 +26,53 @@ export interface RegisterWrite {
   readonly holder: string
 }
 
-export const extractPeriods = (said: readonly OutputLine[]): HoldingPeriod[] =>
-  said.filter((line) => 'period' in line) as unknown as HoldingPeriod[]
-export const extractGrants = (said: readonly OutputLine[]): TimedGrant[] =>
-  said.filter((line) => 'granted' in line) as unknown as TimedGrant[]
+export const extractPeriods = (output: readonly OutputLine[]): HoldingPeriod[] =>
+  output.filter((line) => 'period' in line) as unknown as HoldingPeriod[]
+export const extractGrants = (output: readonly OutputLine[]): TimedGrant[] =>
+  output.filter((line) => 'granted' in line) as unknown as TimedGrant[]
 
 /** Lists the pairs of processes that considered themselves the holder at the same time (G5). */
 export function findOverlappingHolders(periods: readonly HoldingPeriod[]): string[] {
   const sorted = [...periods].sort((a, b) => a.fromUs - b.fromUs)
-  const wrong: string[] = []
-  let longest: HoldingPeriod | undefined
+  const violations: string[] = []
+  let lastToEnd: HoldingPeriod | undefined
   for (const period of sorted) {
-    if (longest !== undefined && period.fromUs < longest.untilUs && period.token !== longest.token) {
-      const overlapMs = (Math.min(longest.untilUs, period.untilUs) - period.fromUs) / 1000
-      wrong.push(
-        `${longest.holder} (${longest.token}) and ${period.holder} (${period.token}) for ${overlapMs.toFixed(3)} ms`,
+    if (lastToEnd !== undefined && period.fromUs < lastToEnd.untilUs && period.token !== lastToEnd.token) {
+      const overlapMs = (Math.min(lastToEnd.untilUs, period.untilUs) - period.fromUs) / 1000
+      violations.push(
+        `${lastToEnd.holder} (${lastToEnd.token}) and ${period.holder} (${period.token}) for ${overlapMs.toFixed(3)} ms`,
       )
     }
-    if (longest === undefined || period.untilUs > longest.untilUs) longest = period
+    if (lastToEnd === undefined || period.untilUs > lastToEnd.untilUs) lastToEnd = period
   }
-  return wrong
+  return violations
 }
 
 /** Lists grants whose tokens do not rise over time (G2). Concurrent grants may have either order. */
 export function findTokenRegressions(grants: readonly TimedGrant[]): string[] {
   const byToken = [...grants].sort((a, b) => a.token - b.token)
-  const wrong: string[] = []
+  const violations: string[] = []
   // The reply with a token must come after the requests of all lower tokens.
-  let latest: TimedGrant | undefined
+  let lastRequested: TimedGrant | undefined
   for (const grant of byToken) {
-    if (latest !== undefined && grant.token === latest.token) wrong.push(`${grant.token} was granted twice`)
-    if (latest !== undefined && grant.answeredUs < latest.askedUs)
-      wrong.push(`${grant.token} was granted before ${latest.token} was asked for`)
-    if (latest === undefined || grant.askedUs > latest.askedUs) latest = grant
+    if (lastRequested !== undefined && grant.token === lastRequested.token)
+      violations.push(`${grant.token} was granted twice`)
+    if (lastRequested !== undefined && grant.answeredUs < lastRequested.askedUs)
+      violations.push(`${grant.token} was granted before ${lastRequested.token} was asked for`)
+    if (lastRequested === undefined || grant.askedUs > lastRequested.askedUs) lastRequested = grant
   }
-  return wrong
+  return violations
 }
 
 /** Lists writes that replaced one with a higher token. A fenced register must have none (G7). */
 export function findStaleWrites(writes: readonly RegisterWrite[], register: string): string[] {
-  const wrong: string[] = []
-  let biggest: RegisterWrite | undefined
+  const violations: string[] = []
+  let highest: RegisterWrite | undefined
   for (const write of writes) {
     if (write.register !== register) continue
-    if (biggest !== undefined && write.token < biggest.token)
-      wrong.push(`${write.holder} (${write.token}) after ${biggest.holder} (${biggest.token})`)
-    if (biggest === undefined || write.token > biggest.token) biggest = write
+    if (highest !== undefined && write.token < highest.token)
+      violations.push(`${write.holder} (${write.token}) after ${highest.holder} (${highest.token})`)
+    if (highest === undefined || write.token > highest.token) highest = write
   }
-  return wrong
+  return violations
 }

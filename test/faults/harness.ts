@@ -1,5 +1,5 @@
 // Injects faults into real processes and servers. A test starts programs that take commands on stdin, kills or freezes
-// them, and reads their output. They are stopped by pid after each test, even a failed one.
+// them, and reads their output. The programs are stopped by pid after each test, even a failed one.
 
 import { type ChildProcess, spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs'
@@ -59,8 +59,8 @@ export class Program {
   exit: Exit | undefined
   stderr = ''
   readonly #child: ChildProcess
-  #rest = ''
-  #asked = 0
+  #partialLine = ''
+  #lastCommandId = 0
 
   constructor(command: string, args: readonly string[], { env, clock }: StartOptions = {}) {
     this.#child = spawn(command, args, {
@@ -68,22 +68,24 @@ export class Program {
       env: { ...fastStartEnv(), PATH: process.env.PATH, ...env, ...clock?.env },
     })
     this.pid = this.#child.pid ?? 0
+
     this.#child.stdin?.on('error', () => {}) // the program may have exited
-    this.#child.stdout?.on('data', (data: Buffer) => this.#hear(String(data)))
+    this.#child.stdout?.on('data', (data: Buffer) => this.#parseOutput(String(data)))
     this.#child.stderr?.on('data', (data: Buffer) => {
       this.stderr += data
     })
+
     this.exited = new Promise((resolve) => {
-      const end = (exit: Exit) => {
+      const recordExit = (exit: Exit) => {
         this.exit = exit
         resolve(exit)
       }
       this.#child.once('error', (error) => {
         this.stderr += error.message
-        end({ code: null, signal: null })
+        recordExit({ code: null, signal: null })
       })
-      // The last output may still be in the pipe. A child of the program can keep the pipe open.
-      this.#child.once('close', (code, signal) => end({ code, signal }))
+      // Unlike 'exit', 'close' waits for the last output in the pipe. A child of the program can keep the pipe open.
+      this.#child.once('close', (code, signal) => recordExit({ code, signal }))
     })
     addCleanup(() => this.kill())
   }
@@ -91,25 +93,25 @@ export class Program {
   /** Sends a command and waits for the reply. */
   request(command: string, details: OutputLine = {}, timeoutMs?: number): Promise<OutputLine> {
     const id = this.send(command, details)
-    return this.waitForLine(`the answer to ${command}`, (line) => line.re === id, timeoutMs)
+    return this.waitForLine(`the reply to ${command}`, (line) => line.re === id, timeoutMs)
   }
 
-  /** Sends a command, and returns the id that the reply will have. */
+  /** Sends a command, and returns the id that the reply will have in its `re` field. */
   send(command: string, details: OutputLine = {}): number {
-    const id = ++this.#asked
+    const id = ++this.#lastCommandId
     this.#child.stdin?.write(`${JSON.stringify({ id, do: command, ...details })}\n`)
     return id
   }
 
-  /** Waits for a line. */
-  waitForLine(what: string, is: (line: OutputLine) => boolean, timeoutMs?: number): Promise<OutputLine> {
+  /** Waits for a matching line, which may have been printed already. Rejects if the program exits without one. */
+  waitForLine(description: string, matches: (line: OutputLine) => boolean, timeoutMs?: number): Promise<OutputLine> {
     return pollRapidlyUntil(
-      `${what} (process ${this.pid})`,
+      `${description} (process ${this.pid})`,
       () => {
-        const found = this.output.find(is)
+        const found = this.output.find(matches)
         if (found === undefined && this.exit !== undefined)
           throw new Error(
-            `process ${this.pid} ended (${this.exit.signal ?? this.exit.code}) before ${what}: ${this.stderr}`,
+            `process ${this.pid} ended (${this.exit.signal ?? this.exit.code}) before ${description}: ${this.stderr}`,
           )
         return found
       },
@@ -117,25 +119,25 @@ export class Program {
     )
   }
 
-  /** SIGTERM, and waits for the end. */
+  /** Sends SIGTERM, and waits for the exit. */
   async stop(): Promise<Exit> {
     this.#signal('SIGTERM')
     return this.exited
   }
 
-  /** SIGKILL, and waits for the end. */
+  /** Sends SIGKILL, and waits for the exit. */
   async kill(): Promise<Exit> {
     this.#signal('SIGKILL')
     return this.exited
   }
 
-  /** Sends SIGSTOP. */
+  /** Sends SIGSTOP, and waits until it has taken effect. */
   async freeze(): Promise<void> {
     this.#signal('SIGSTOP')
     await this.waitUntilFrozen()
   }
 
-  /** Waits until the process has stopped. */
+  /** Waits until the process is stopped by a signal (state `T`), or has exited. */
   async waitUntilFrozen(): Promise<void> {
     await pollRapidlyUntil(
       `process ${this.pid} is frozen`,
@@ -143,7 +145,7 @@ export class Program {
     )
   }
 
-  /** SIGCONT. */
+  /** Sends SIGCONT. */
   thaw(): void {
     this.#signal('SIGCONT')
   }
@@ -152,9 +154,9 @@ export class Program {
     if (this.exit === undefined && this.pid > 0) this.#child.kill(signal)
   }
 
-  #hear(text: string): void {
-    const lines = (this.#rest + text).split('\n')
-    this.#rest = lines.pop() ?? ''
+  #parseOutput(text: string): void {
+    const lines = (this.#partialLine + text).split('\n')
+    this.#partialLine = lines.pop() ?? ''
     for (const line of lines) {
       if (line.startsWith('{')) this.output.push(JSON.parse(line))
       else this.stderr += `${line}\n`
@@ -162,8 +164,8 @@ export class Program {
   }
 }
 
-const program = (name: string) => fileURLToPath(new URL(`./programs/${name}.mjs`, import.meta.url))
-const built = fileURLToPath(new URL('../../dist/index.js', import.meta.url))
+const resolveProgram = (name: string) => fileURLToPath(new URL(`./programs/${name}.mjs`, import.meta.url))
+const BUILT_INDEX = fileURLToPath(new URL('../../dist/index.js', import.meta.url))
 
 /** Starts a program of ./programs and waits until it is ready. The programs use the built package. */
 export async function startProgram(
@@ -171,26 +173,26 @@ export async function startProgram(
   args: readonly string[] = [],
   options: StartOptions = {},
 ): Promise<Program> {
-  const started = spawnProgram(name, args, options)
-  await started.waitForLine('it is ready', (line) => line.ready === true)
-  return started
+  const program = spawnProgram(name, args, options)
+  await program.waitForLine('it is ready', (line) => line.ready === true)
+  return program
 }
 
-/** Starts one of the programs beside this file. */
+/** Starts a program of ./programs without waiting for it. */
 export function spawnProgram(name: string, args: readonly string[] = [], options: StartOptions = {}): Program {
-  if (!existsSync(built)) throw new Error('the library is not built: run `npm run build` first')
-  return new Program(process.execPath, [program(name), ...args], options)
+  if (!existsSync(BUILT_INDEX)) throw new Error('the library is not built: run `npm run build` first')
+  return new Program(process.execPath, [resolveProgram(name), ...args], options)
 }
 
-/** The time of day as chosen programs see it, by libfaketime; timers and the monotonic clock stay true. */
+/** Fakes the time of day for chosen programs with libfaketime. Timers and the monotonic clock are not affected. */
 export class FakeClock {
   readonly env: NodeJS.ProcessEnv
   readonly #file: string
   #offsetS = 0
 
-  constructor(home: string) {
-    this.#file = join(home, 'clock')
-    this.#write()
+  constructor(folder: string) {
+    this.#file = join(folder, 'clock')
+    this.#writeOffset()
     this.env = {
       LD_PRELOAD: programPath('faketime'),
       FAKETIME_TIMESTAMP_FILE: this.#file,
@@ -199,13 +201,14 @@ export class FakeClock {
     }
   }
 
-  /** Sets the clock forward, or back when negative, for all programs that run with it, at once. */
+  /** Immediately sets the clock of all its programs forward, or back if `bySeconds` is negative. */
   stepClock(bySeconds: number): void {
     this.#offsetS += bySeconds
-    this.#write()
+    this.#writeOffset()
   }
 
-  #write(): void {
+  /** The rename is atomic, so a program never reads a half-written file. */
+  #writeOffset(): void {
     writeFileSync(`${this.#file}.new`, `${this.#offsetS < 0 ? '' : '+'}${this.#offsetS}\n`)
     renameSync(`${this.#file}.new`, this.#file)
   }

@@ -1,59 +1,67 @@
-// A process that holds leases in a SQLite file and writes two registers. It reads commands from stdin, one JSON object
-// { id, do, … } per line, and replies with { re: id, … }. It also prints its history for the checkers, with times in µs
-// on the machine's monotonic clock.
+// A process that holds leases in a SQLite file, and writes two registers: `plain` has no fence, and `fenced` has one.
 //
-//   time                            says what time it is
-//   acquire  key ttlMs waitMs       asks for the lease; also takes renewEveryMs
-//   check    key freeze             reads `held`; with `freeze` stops itself before the next line is read
-//   write    key                    writes the plain register, and the fenced one
-//   release  key
-//   hold     key ttlMs windDownMs   runs work that ends `windDownMs` after its signal aborts
-//   work     key ttlMs freezeEvery  takes the lease, writes, releases it, over and over, until `rest`
-//   rest                            ends `work`; answers with what went wrong
-//   exit                            releases everything and ends; SIGTERM closes the client first, which drains
+//   node holder.mjs STORE_PATH REGISTERS_PATH HOLDER_NAME [naive]
+//
+// It reads commands from stdin, one JSON object { id, do, … } per line, and replies with { re: id, … }. It also prints
+// its history for the checkers, with times in µs on the machine's monotonic clock.
+//
+//   time                              replies with the current time
+//   acquire    key ttlMs waitMs       acquires the lease; also takes renewEveryMs
+//   check      key freeze             reads `held`; with `freeze`, it then stops itself before the next command
+//   write      key                    writes both registers, without checking the lease
+//   release    key                    prints the holding period, and releases
+//   hold       key ttlMs windDownMs   runs work that ends `windDownMs` after its signal aborts
+//   startLoop  key ttlMs freezeEvery  acquires, writes and releases in a loop; freezes every `freezeEvery` rounds
+//   stopLoop                          ends the loop, which then prints its errors and the number of rejected writes
+//   exit                              releases everything and exits; SIGTERM closes the client first, which drains
 import { createInterface } from 'node:readline'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { createLeases, StaleTokenError } from '../../../dist/index.js'
 import { sqliteFence, sqliteStore } from '../../../dist/stores/sqlite/index.js'
 
-const [path, database, name, naive] = process.argv.slice(2)
-const say = (line) => process.stdout.write(`${JSON.stringify(line)}\n`)
+const [storePath, registersPath, name, mode] = process.argv.slice(2)
+const print = (line) => process.stdout.write(`${JSON.stringify(line)}\n`)
 const nowUs = () => Number(process.hrtime.bigint()) / 1000
 
-const db = new Database(database)
+const db = new Database(registersPath)
 db.exec('PRAGMA busy_timeout = 200')
 db.exec('PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF')
 db.exec(`CREATE TABLE IF NOT EXISTS register (name TEXT PRIMARY KEY, token INTEGER, holder TEXT);
   CREATE TABLE IF NOT EXISTS written (seq INTEGER PRIMARY KEY AUTOINCREMENT, register TEXT, token INTEGER, holder TEXT)`)
+
 const fence = sqliteFence()
 const leases = createLeases({
-  store: sqliteStore({ path, Database }),
+  store: sqliteStore({ path: storePath, Database }),
   holder: name,
   onEvent: (event) => {
-    if (event.type === 'lost') say({ lost: event.reason, token: event.token, atUs: nowUs() })
+    if (event.type === 'lost') print({ lost: event.reason, token: event.token, atUs: nowUs() })
   },
 })
-const held = new Map()
+/** The lease and the holding period of each key that the `acquire` command got. */
+const acquired = new Map()
 
 /** The naive holder, a negative control, considers itself the holder until it releases. */
-const isHolder = (lease) => naive === 'naive' || lease.held
+const isHolder = (lease) => mode === 'naive' || lease.held
 
-/** Tracks the period in which this process considered itself the holder. */
+/**
+ * Tracks the period in which this process considered itself the holder. It runs from just after the first successful
+ * check to just before the last one, so a freeze between a check and a clock reading cannot lengthen it.
+ */
 function trackPeriod(lease, key) {
-  const seen = { fromUs: undefined, untilUs: undefined }
-  const look = () => {
+  const bounds = { fromUs: undefined, untilUs: undefined }
+  const checkHeld = () => {
     const beforeUs = nowUs()
     if (!isHolder(lease)) return false
-    seen.fromUs ??= nowUs()
-    seen.untilUs = beforeUs
+    bounds.fromUs ??= nowUs()
+    bounds.untilUs = beforeUs
     return true
   }
-  const timer = setInterval(look, 2)
+  const timer = setInterval(checkHeld, 2)
   return {
-    look,
+    checkHeld,
     end() {
       clearInterval(timer)
-      if (seen.fromUs < seen.untilUs) say({ period: key, token: lease.token, holder: name, ...seen })
+      if (bounds.fromUs < bounds.untilUs) print({ period: key, token: lease.token, holder: name, ...bounds })
     },
   }
 }
@@ -93,106 +101,107 @@ function write({ grant }) {
 async function acquire(key, options) {
   const askedUs = nowUs()
   const lease = await leases.acquire(key, options)
-  say({ granted: key, token: lease.token, holder: name, askedUs, answeredUs: nowUs() })
+  print({ granted: key, token: lease.token, holder: name, askedUs, answeredUs: nowUs() })
   return lease
 }
 
-function freezeMyself() {
+function freezeSelf() {
   process.kill(process.pid, 'SIGSTOP')
 }
 
-let resting = true
-const troubles = {}
-const stale = { count: 0 }
+let isLooping = false
+const errorCounts = {}
+let rejectedWrites = 0
 
-async function work({ key, ttlMs, freezeEvery = 0 }) {
-  for (let round = 1; !resting; round++) {
+async function runLoop({ key, ttlMs, freezeEvery = 0 }) {
+  for (let round = 1; isLooping; round++) {
     try {
       const lease = await acquire(key, { ttlMs, waitMs: 5_000 })
-      const seen = trackPeriod(lease, key)
+      const period = trackPeriod(lease, key)
       try {
-        for (let i = 0; i < 3 && seen.look(); i++) {
-          if (i === 1 && freezeEvery > 0 && round % freezeEvery === 0) freezeMyself()
-          if (write(lease) === 'stale') stale.count++
+        for (let i = 0; i < 3 && period.checkHeld(); i++) {
+          if (i === 1 && freezeEvery > 0 && round % freezeEvery === 0) freezeSelf()
+          if (write(lease) === 'stale') rejectedWrites++
           await new Promise((resolve) => setTimeout(resolve, 1))
         }
       } finally {
-        seen.look()
-        seen.end()
+        period.checkHeld()
+        period.end()
         await lease.release()
       }
     } catch (error) {
-      const what = error.code ?? error.message
-      troubles[what] = (troubles[what] ?? 0) + 1
-      if (Object.keys(troubles).length > 20) throw error
+      const kind = error.code ?? error.message
+      errorCounts[kind] = (errorCounts[kind] ?? 0) + 1
+      if (Object.keys(errorCounts).length > 20) throw error
     }
   }
 }
 
-const operations = {
+/** A command returns its reply, or sends it through its second parameter. */
+const commands = {
   time: () => ({ wallMs: Date.now(), monoUs: nowUs() }),
   async acquire({ key, ttlMs, renewEveryMs, waitMs = 0 }) {
     try {
       const lease = await acquire(key, { ttlMs, renewEveryMs, waitMs })
-      held.set(key, { lease, seen: trackPeriod(lease, key) })
+      acquired.set(key, { lease, period: trackPeriod(lease, key) })
       return { is: 'granted', token: lease.token }
     } catch (error) {
       return { is: 'failed', code: error.code, message: error.message, outcome: error.outcome }
     }
   },
-  check({ key, freeze = false }, answer) {
-    const { lease, seen } = held.get(key)
-    answer({ atUs: nowUs(), held: seen.look(), remainingMs: lease.remainingMs })
-    if (freeze) freezeMyself()
+  check({ key, freeze = false }, reply) {
+    const { lease, period } = acquired.get(key)
+    reply({ atUs: nowUs(), held: period.checkHeld(), remainingMs: lease.remainingMs })
+    if (freeze) freezeSelf()
   },
-  write: ({ key }) => ({ fenced: write(held.get(key).lease) }),
+  write: ({ key }) => ({ fenced: write(acquired.get(key).lease) }),
   async release({ key }) {
-    const { lease, seen } = held.get(key)
-    seen.look()
-    seen.end()
-    held.delete(key)
+    const { lease, period } = acquired.get(key)
+    period.checkHeld()
+    period.end()
+    acquired.delete(key)
     return { released: await lease.release() }
   },
   async hold({ key, ttlMs, windDownMs, waitMs = 10_000 }) {
     try {
       await leases.hold(key, { ttlMs, waitMs }, async (lease) => {
-        say({ holding: key, token: lease.token, atUs: nowUs() })
+        print({ holding: key, token: lease.token, atUs: nowUs() })
         await new Promise((resolve) => lease.signal.addEventListener('abort', resolve))
-        say({ abortedBy: lease.signal.reason.reason, heldStill: lease.held })
+        print({ abortedBy: lease.signal.reason.reason, heldStill: lease.held })
         await new Promise((resolve) => setTimeout(resolve, windDownMs))
-        say({ workEnded: key, heldStill: lease.held, atUs: nowUs() })
+        print({ workEnded: key, heldStill: lease.held, atUs: nowUs() })
       })
       return { is: 'done' }
     } catch (error) {
       return { is: 'failed', code: error.code, message: error.message }
     }
   },
-  work(options) {
-    resting = false
-    void work(options).then(() => say({ rested: true, troubles, stale: stale.count }))
+  startLoop(options) {
+    isLooping = true
+    void runLoop(options).then(() => print({ loopStopped: true, errorCounts, rejectedWrites }))
     return {}
   },
-  rest() {
-    resting = true
+  stopLoop() {
+    isLooping = false
     return {}
   },
   async exit() {
-    await Promise.all([...held.values()].map(({ lease }) => lease.release()))
-    await end()
+    await Promise.all([...acquired.values()].map(({ lease }) => lease.release()))
+    await closeAndExit()
   },
 }
 
-async function end() {
-  await leases.close().catch((error) => say({ closing: error.code }))
-  say({ closed: true, atUs: nowUs() })
+async function closeAndExit() {
+  await leases.close().catch((error) => print({ closing: error.code }))
+  print({ closed: true, atUs: nowUs() })
   process.exit(0)
 }
-process.on('SIGTERM', end)
+process.on('SIGTERM', closeAndExit)
 
 createInterface({ input: process.stdin }).on('line', async (line) => {
-  const { id, do: operation, ...details } = JSON.parse(line)
-  const answer = (result) => say({ re: id, ...result })
-  const result = await operations[operation](details, answer)
-  if (result !== undefined) answer(result)
+  const { id, do: command, ...details } = JSON.parse(line)
+  const reply = (result) => print({ re: id, ...result })
+  const result = await commands[command](details, reply)
+  if (result !== undefined) reply(result)
 })
-say({ ready: true })
+print({ ready: true })

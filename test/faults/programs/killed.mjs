@@ -2,43 +2,46 @@
 //
 //   node killed.mjs PATH OPERATION N before|after all|writes     N = 0: never
 //
-// The connection is real, and its statements are counted. `hammer` runs until the test kills it.
+// The connection is real. The last argument says whether all its statements are counted, or only the writes. The
+// operation `hammer` runs until the test kills it.
 import { DatabaseSync as Database } from '@photostructure/sqlite'
 import { sqliteStore } from '../../../dist/stores/sqlite/index.js'
 
-const [path, operation, nth, when, what] = process.argv.slice(2)
-const say = (line) => process.stdout.write(`${JSON.stringify(line)}\n`)
+const [path, operation, fatalStatementNumber, when, countedStatements] = process.argv.slice(2)
+const print = (line) => process.stdout.write(`${JSON.stringify(line)}\n`)
 const KEY = 'k'
 const TTL_MS = 10_000
 const POLL_MS = 1_000
 
-let armed = operation === 'open'
-let count = 0
+/** The setup's statements are not counted. Counting starts immediately only to test the opening of the store. */
+let isCounting = operation === 'open'
+let statementCount = 0
 
-function counted(call) {
-  if (!armed) return call()
-  count++
-  const mine = count === Number(nth)
-  if (mine && when === 'before') process.kill(process.pid, 'SIGKILL')
+function countAndMaybeDie(call) {
+  if (!isCounting) return call()
+  statementCount++
+  const isFatal = statementCount === Number(fatalStatementNumber)
+  if (isFatal && when === 'before') process.kill(process.pid, 'SIGKILL')
   const result = call()
-  if (mine && when === 'after') process.kill(process.pid, 'SIGKILL')
+  if (isFatal && when === 'after') process.kill(process.pid, 'SIGKILL')
   return result
 }
 
 class CountingDatabase extends Database {
   prepare(sql) {
     const statement = super.prepare(sql)
-    for (const name of what === 'all' ? ['run', 'get', 'all'] : ['run']) {
+    for (const name of countedStatements === 'all' ? ['run', 'get', 'all'] : ['run']) {
       const call = statement[name].bind(statement)
-      Object.defineProperty(statement, name, { value: (...values) => counted(() => call(...values)) })
+      Object.defineProperty(statement, name, { value: (...values) => countAndMaybeDie(() => call(...values)) })
     }
     return statement
   }
   exec(sql) {
-    return counted(() => super.exec(sql))
+    return countAndMaybeDie(() => super.exec(sql))
   }
 }
 
+/** The time of day stands still, except when an operation changes it. */
 let wallMs = Date.now()
 const clock = {
   monoMs: () => performance.now(),
@@ -50,11 +53,11 @@ const clock = {
 }
 
 const store = sqliteStore({ path, Database: CountingDatabase, clock, synchronous: 'full' })
-const request = (claim, more) => ({ key: KEY, claim, holder: claim, ttlMs: TTL_MS, ...more })
-async function acquire(claim, more) {
-  const answer = await store.acquire(request(claim, more))
-  if (answer.is === 'granted') say({ token: answer.token })
-  return answer
+const makeRequest = (claim, overrides) => ({ key: KEY, claim, holder: claim, ttlMs: TTL_MS, ...overrides })
+async function acquire(claim, overrides) {
+  const response = await store.acquire(makeRequest(claim, overrides))
+  if (response.is === 'granted') print({ token: response.token })
+  return response
 }
 const release = (claim) => store.release({ key: KEY, claim, token: 0, holder: claim })
 const queue = { pollMs: POLL_MS }
@@ -121,9 +124,9 @@ const operations = {
   ],
 }
 
-const [before, doIt] = operations[operation]
-await before()
-say({ ready: true })
-armed = true
-await doIt()
-armed = false
+const [setUp, runOperation] = operations[operation]
+await setUp()
+print({ ready: true })
+isCounting = true
+await runOperation()
+isCounting = false

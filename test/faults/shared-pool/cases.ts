@@ -1,5 +1,5 @@
-// One table over the SQL drivers and ORMs: fenced and ordinary transactions share a small pool, while the server closes
-// connections at random. The stored rows decide. Guarantee G7.
+// Tests the fence (G7) with each SQL driver and ORM. Fenced and ordinary transactions share a small pool, while the
+// server closes connections at random. Afterwards, the stored rows are checked against the outcomes of the calls.
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { bundleProgram } from '../../bundle-program.js'
 import { RemoteProcess } from '../../cache/remote.js'
@@ -19,15 +19,15 @@ const CLIENTS = {
   mysql: { drivers: ['mysql2'], orms: [...ORMS, 'Prisma 7'] },
 } as const
 
-/** After a lost connection, these tear ordinary transactions with or without Holdfast. */
-const TEARING: readonly ClientName[] = ['postgres.js 3', 'Drizzle on postgres.js']
+/** After a lost connection, these clients can store part of an ordinary transaction, with or without Holdfast. */
+const TEARING_CLIENTS: readonly ClientName[] = ['postgres.js 3', 'Drizzle on postgres.js']
 
 const SEED = Number(process.env.HOLDFAST_SEED ?? 1)
-const CLOSES = SOAK ? 100 : 60
+const CONNECTIONS_TO_CLOSE = SOAK ? 100 : 60
 const TIMEOUT_MS = 600_000
 
-/** `url` logs in as the server's administrator. */
-export function defineSharedPoolTests(engine: Engine, url: () => string): void {
+/** `adminUrl` returns a URL that connects as the server's administrator. */
+export function defineSharedPoolTests(engine: Engine, adminUrl: () => string): void {
   const { drivers, orms } = CLIENTS[engine]
   const clients = SOAK ? [...drivers, ...orms] : drivers
   let program: RemoteProcess<Program>
@@ -36,16 +36,24 @@ export function defineSharedPoolTests(engine: Engine, url: () => string): void {
   })
   afterAll(() => program?.kill())
 
-  const play = (client: ClientName, entrance: EntryPoint, victims: Scenario['victims']) =>
-    program.call('play', { engine, url: url(), client, entrance, victims, seed: SEED, closes: CLOSES })
+  const runScenario = (client: ClientName, entryPoint: EntryPoint, victims: Scenario['victims']) =>
+    program.call('runScenario', {
+      engine,
+      url: adminUrl(),
+      client,
+      entryPoint,
+      victims,
+      seed: SEED,
+      connectionsToClose: CONNECTIONS_TO_CLOSE,
+    })
 
-  async function violationsOf(client: ClientName, entrance: EntryPoint): Promise<Violations> {
-    const { writes, holders, neighbours } = await play(client, entrance, 'all')
-    if (TEARING.includes(client))
-      return findViolations(
-        writes.filter(({ token }) => token > 0),
-        holders,
-      )
+  async function runAndFindViolations(client: ClientName, entryPoint: EntryPoint): Promise<Violations> {
+    const { writes, holders, neighbours } = await runScenario(client, entryPoint, 'all')
+
+    if (TEARING_CLIENTS.includes(client)) {
+      const holderWrites = writes.filter(({ token }) => token > 0)
+      return findViolations(holderWrites, holders)
+    }
     return findViolations(writes, {
       resolved: [...holders.resolved, ...neighbours.resolved],
       thrown: [...holders.thrown, ...neighbours.thrown],
@@ -56,25 +64,27 @@ export function defineSharedPoolTests(engine: Engine, url: () => string): void {
     ...drivers.map((client) => ['fence.transaction', client] as const),
     ...clients.map((client) => ['admit', client] as const),
   ])(
-    `%s with %s stores whole calls in the order of their tokens, while shared connections close (seed ${SEED})`,
-    async (entrance, client) => expect(await violationsOf(client, entrance)).toEqual(NO_VIOLATIONS),
+    `%s with %s stores each call atomically and in token order, while pooled connections close (seed ${SEED})`,
+    async (entryPoint, client) => expect(await runAndFindViolations(client, entryPoint)).toEqual(NO_VIOLATIONS),
     TIMEOUT_MS,
   )
 
   it.concurrent.each(drivers)(
-    `onceInTransaction with %s stores whole calls once, while shared connections close (seed ${SEED})`,
+    `onceInTransaction with %s stores each call atomically and once, while pooled connections close (seed ${SEED})`,
     async (client) => {
-      const inAnyOrder = { ...NO_VIOLATIONS, late: expect.any(Array) }
-      expect(await violationsOf(client, 'onceInTransaction')).toEqual(inAnyOrder)
+      // This entry point has no fence, so calls may be stored in any order.
+      const inAnyOrder = { ...NO_VIOLATIONS, stale: expect.any(Array) }
+      expect(await runAndFindViolations(client, 'onceInTransaction')).toEqual(inAnyOrder)
     },
     TIMEOUT_MS,
   )
 
-  for (const client of clients.filter((name) => TEARING.includes(name))) {
+  for (const client of clients.filter((name) => TEARING_CLIENTS.includes(name))) {
     it.concurrent.each(['admit', 'onceInTransaction'] as const)(
-      `%s with ${client} takes over no ordinary transaction, while the connections of holders close (seed ${SEED})`,
-      async (entrance) => {
-        const { writes, disconnected } = await play(client, entrance, 'holders')
+      `%s with ${client} never commits another caller's transaction after losing its connection (seed ${SEED})`,
+      async (entryPoint) => {
+        const { writes, disconnected } = await runScenario(client, entryPoint, 'holders')
+
         expect(disconnected).not.toEqual([])
         expect(findTakenOverTransactions(writes, disconnected)).toEqual([])
       },
@@ -83,8 +93,8 @@ export function defineSharedPoolTests(engine: Engine, url: () => string): void {
   }
 
   it.concurrent(
-    'without a fence, the holders on a shared pool write after newer tokens',
-    async () => expect((await violationsOf(drivers[0], 'no fence')).late).not.toEqual([]),
+    'without a fence, the holders on a shared pool make stale writes (control)',
+    async () => expect((await runAndFindViolations(drivers[0], 'no fence')).stale).not.toEqual([]),
     TIMEOUT_MS,
   )
 }

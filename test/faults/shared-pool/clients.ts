@@ -22,7 +22,7 @@ export interface Client {
   readonly savepoint?: ((tx: never, work: Work) => Promise<unknown>) | undefined
   run(tx: never, sql: string): Promise<unknown>
   close(): unknown
-  /** A client with `guardPrisma`. Only Prisma has timeouts, and may be closed during its transactions. */
+  /** Prisma's client, with `guardPrisma`. Only Prisma has transaction timeouts, and may be closed in a transaction. */
   readonly prisma?: Prisma
 }
 
@@ -31,7 +31,7 @@ interface Connection {
   release(): void
 }
 
-const onPool = (pool: { end(): unknown }, connect: () => Promise<Connection>): Client => ({
+const wrapDriverPool = (pool: { end(): unknown }, connect: () => Promise<Connection>): Client => ({
   pool,
   async transaction(work) {
     const tx = await connect()
@@ -50,8 +50,8 @@ const onPool = (pool: { end(): unknown }, connect: () => Promise<Connection>): C
   close: () => pool.end(),
 })
 
-function onPostgresJs(open: typeof postgres, url: string): Client {
-  const pool = open(url, { max: POOL_SIZE, backoff: () => 0, onnotice: () => {} })
+function openPostgresJs(createSql: typeof postgres, url: string): Client {
+  const pool = createSql(url, { max: POOL_SIZE, backoff: () => 0, onnotice: () => {} })
   return {
     pool,
     transaction: (work) => pool.begin((tx) => work(tx as never)),
@@ -64,13 +64,13 @@ function onPostgresJs(open: typeof postgres, url: string): Client {
 const DRIVERS = {
   pg(url: string): Client {
     const pool = createPgPool(url, { max: POOL_SIZE }).on('connect', (client) => client.on('error', () => {}))
-    return onPool(pool, () => pool.connect())
+    return wrapDriverPool(pool, () => pool.connect())
   },
-  'postgres.js 3': (url: string): Client => onPostgresJs(postgres, url),
-  'postgres.js 4': (url: string): Client => onPostgresJs(postgres4 as never, url),
+  'postgres.js 3': (url: string): Client => openPostgresJs(postgres, url),
+  'postgres.js 4': (url: string): Client => openPostgresJs(postgres4 as never, url),
   mysql2(url: string): Client {
     const pool = createPool({ uri: url, connectionLimit: POOL_SIZE })
-    return onPool(pool, () => pool.getConnection())
+    return wrapDriverPool(pool, () => pool.getConnection())
   },
 }
 
@@ -82,6 +82,7 @@ let orms: Promise<OrmOpeners> | undefined
 
 export async function openClient(name: ClientName, engine: Engine, url: string): Promise<Client> {
   if (isDriver(name)) return DRIVERS[name](url)
+
   if (orms === undefined) {
     register() // The folder of the ORMs has its own packages, so its TypeScript is not in this program's bundle.
     orms = loadOrms()

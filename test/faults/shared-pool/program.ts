@@ -1,5 +1,5 @@
-// Closes connections under the traffic of a scenario, and returns the stored rows. It has its own process, because
-// postgres.js 3 and some ORMs throw outside of any promise when a connection closes.
+// Runs a scenario: closes connections while transactions use them, and returns the stored rows. This needs its own
+// process, because postgres.js 3 and some ORMs throw outside of any promise when a connection closes.
 import { systemClock } from '../../../src/core/clock.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { seededRandom } from '../../../src/testing/random.js'
@@ -14,54 +14,61 @@ export interface Scenario {
   readonly engine: Engine
   readonly url: string
   readonly client: ClientName
-  readonly entrance: EntryPoint
+  readonly entryPoint: EntryPoint
   /** Fixes the random numbers, but not the timing. */
   readonly seed: number
   /** The scenario lasts until the server has closed this many connections. */
-  readonly closes: number
+  readonly connectionsToClose: number
   /** With `holders`, the server closes only the connections of holders that have not called Holdfast yet. */
   readonly victims: 'all' | 'holders'
 }
 
-interface Played extends Pick<ScenarioState, 'holders' | 'neighbours' | 'disconnected'> {
+interface ScenarioResult extends Pick<ScenarioState, 'holders' | 'neighbours' | 'disconnected'> {
   readonly writes: Write[]
 }
 
-/** So many calls resolve between two faults, so that a slow machine does more than reconnect. */
+/** This many calls must resolve between two faults, so that a slow machine does not spend all its time reconnecting. */
 const CALLS_BETWEEN_FAULTS = 3
-/** Some libraries never replace a closed connection. A pool without progress for this long makes way for a new one. */
+/** Some libraries never replace a closed connection. A pool that makes no progress for this long is replaced. */
 const STALL_MS = 1_500
-/** A neighbour can hang after a fault, and then disturbs no holder. A new pool has new neighbours. */
+/**
+ * An ordinary transaction can hang after a fault, and then no longer interferes with the holders. So the pool and its
+ * traffic are replaced after this many closed connections.
+ */
 const CLOSES_PER_POOL = 12
-const DISCONNECT_MS = 200
-const FIRST_CALLS_MS = 120_000
+const DISCONNECT_TIMEOUT_MS = 200
+const FIRST_CALLS_TIMEOUT_MS = 120_000
 
-let scenarios = 0
+let scenarioCount = 0
 
-async function play(scenario: Scenario): Promise<Played> {
-  const { engine, url, client, entrance, seed, closes, victims } = scenario
-  const name = `scenario_${++scenarios}`
+async function runScenario(scenario: Scenario): Promise<ScenarioResult> {
+  const { engine, url, client, entryPoint, seed, connectionsToClose, victims } = scenario
+  const name = `scenario_${++scenarioCount}`
   const database = await ENGINES[engine](url, name)
   try {
     await database.records.install()
-    const run: ScenarioState = {
+    const state: ScenarioState = {
       database,
       name,
-      entrance,
+      entryPoint,
       holders: { resolved: [], thrown: [] },
       neighbours: { resolved: [], thrown: [] },
       disconnected: [],
       lastToken: 0,
       lastResource: 0,
-      createRandomInt: choosers(seed),
+      createRandomInt: createRandomIntFactory(seed),
     }
+
     const userUrl = Object.assign(databaseUrl(url, name), { username: name }).href
-    for (let left = closes; left > 0; ) left -= await disturb(run, await openClient(client, engine, userUrl), victims)
-    // A call that resolves after this copy can be missing from the rows.
+    let closedCount = 0
+    while (closedCount < connectionsToClose)
+      closedCount += await runTrafficWithFaults(state, await openClient(client, engine, userUrl), victims)
+
+    // Copy the outcomes before reading the rows, because a call that resolves later can be missing from the rows.
     const outcomes = structuredClone({
-      holders: run.holders,
-      neighbours: run.neighbours,
-      disconnected: run.disconnected,
+      holders: state.holders,
+      neighbours: state.neighbours,
+      disconnected: state.disconnected,
     })
     return { ...outcomes, writes: await database.query('select * from writes where token <> 0 order by id') }
   } finally {
@@ -70,7 +77,7 @@ async function play(scenario: Scenario): Promise<Played> {
   }
 }
 
-function choosers(seed: number): () => RandomInt {
+function createRandomIntFactory(seed: number): () => RandomInt {
   const seeds = seededRandom(seed)
   return () => {
     const random = seededRandom(seeds.unit() * 2 ** 32)
@@ -79,27 +86,30 @@ function choosers(seed: number): () => RandomInt {
 }
 
 /** Runs traffic on a pool and closes its connections at random. Returns how many were closed. */
-async function disturb(run: ScenarioState, client: Client, victims: Scenario['victims']): Promise<number> {
-  const choose = run.createRandomInt()
-  const traffic = new Traffic(run, client)
+async function runTrafficWithFaults(
+  state: ScenarioState,
+  client: Client,
+  victims: Scenario['victims'],
+): Promise<number> {
+  const randomInt = state.createRandomInt()
+  const traffic = new Traffic(state, client)
   try {
-    if (!(await makesProgress(run.holders, FIRST_CALLS_MS))) {
+    if (!(await makesProgress(state.holders, FIRST_CALLS_TIMEOUT_MS))) {
       throw new Error(`calls do not resolve on a new pool. The last error: ${traffic.lastError}`)
     }
-    let closed = 0
-    do
-      closed +=
-        victims === 'holders'
-          ? traffic.disconnectHolders(2)
-          : await closeConnections(run.database, () => choose(2) === 0)
-    while ((await makesProgress(run.holders, STALL_MS)) && closed < CLOSES_PER_POOL)
-    return closed
+
+    let closedCount = 0
+    do {
+      if (victims === 'holders') closedCount += traffic.disconnectHolders(2)
+      else closedCount += await closeConnections(state.database, () => randomInt(2) === 0)
+    } while ((await makesProgress(state.holders, STALL_MS)) && closedCount < CLOSES_PER_POOL)
+    return closedCount
   } finally {
     const stopped = traffic.stop() // On a stalled pool, this never resolves.
     if (client.prisma === undefined) void stopped.then(client.close)
-    // `$disconnect` rolls back the open transactions, in the middle of their calls. After a lost connection, it can hang.
-    else await Promise.race([Promise.allSettled([client.close()]), sleep(systemClock, DISCONNECT_MS)])
-    await closeConnections(run.database, () => true)
+    // Prisma's `$disconnect` rolls back open transactions in mid-call. After a lost connection, it can hang.
+    else await Promise.race([Promise.allSettled([client.close()]), sleep(systemClock, DISCONNECT_TIMEOUT_MS)])
+    await closeConnections(state.database, () => true)
   }
 }
 
@@ -108,20 +118,17 @@ function makesProgress({ resolved }: Outcomes, withinMs: number): Promise<boolea
   return waitUntil('resolved calls', () => resolved.length >= goal, withinMs).catch(() => false)
 }
 
-async function closeConnections(
-  { listConnectionIds: connections, kill }: Database,
-  isChosen: () => boolean,
-): Promise<number> {
-  const chosen = (await connections()).filter(isChosen)
+async function closeConnections({ listConnectionIds, kill }: Database, isChosen: () => boolean): Promise<number> {
+  const chosenIds = (await listConnectionIds()).filter(isChosen)
   // MySQL rejects the statement if the connection has closed meanwhile.
-  const results = await Promise.allSettled(chosen.map(kill))
+  const results = await Promise.allSettled(chosenIds.map(kill))
   return results.filter(({ status }) => status === 'fulfilled').length
 }
 
-// Only the stored rows are judged. Sequelize and Knex would log each closed connection.
+// Only the stored rows matter, so ignore logs and uncaught errors. Sequelize and Knex would log each closed connection.
 Object.assign(console, { log() {}, warn() {} })
 process.on('uncaughtException', () => {}).removeAllListeners('warning')
 
-const functions = { play }
+const functions = { runScenario }
 export type Program = typeof functions
 serve(functions)

@@ -1,7 +1,10 @@
 // Compares the rows that holders and ordinary transactions have stored with the outcomes of their calls.
 import { groupBy } from '../../../src/core/lists.js'
 
-/** Each call has its own token, and writes the parts 1, 2 and 3. An ordinary transaction has a negative number. */
+/**
+ * A stored row. Each call has its own token, and writes the parts 1, 2 and 3. An ordinary transaction has a negative
+ * number in place of a token.
+ */
 export interface Write {
   readonly resource: number
   readonly token: number
@@ -10,54 +13,58 @@ export interface Write {
   readonly xid?: string
 }
 
-/** Tokens of calls. Any other call may be stored or not, because its commit can have lost the response. */
+/**
+ * The tokens of the calls whose outcome is known. Any other call may be stored or not, because the response to its
+ * commit may have been lost.
+ */
 export interface Outcomes {
   readonly resolved: number[]
-  /** The call's function has thrown. */
+  /** Calls whose function threw. */
   readonly thrown: number[]
 }
 
-/** Tokens of calls. */
+/** The tokens of the calls that broke each rule. */
 export interface Violations {
-  /** Has written after a newer token of its resource. */
-  readonly late: number[]
-  /** Is stored in part, twice, or by several transactions. */
+  /** Calls that wrote to a resource after a newer token did. */
+  readonly stale: number[]
+  /** Calls that are stored in part, twice, or by several transactions. */
   readonly torn: number[]
-  /** Has resolved, but is not stored. */
+  /** Calls that resolved, but are not stored. */
   readonly lost: number[]
   readonly storedAfterThrow: number[]
 }
 
-export const NO_VIOLATIONS: Violations = { late: [], torn: [], lost: [], storedAfterThrow: [] }
+export const NO_VIOLATIONS: Violations = { stale: [], torn: [], lost: [], storedAfterThrow: [] }
 
 /** `writes` are in the order of their inserts. */
 export function findViolations(writes: readonly Write[], { resolved, thrown }: Outcomes): Violations {
-  const stored = groupBy(writes, ({ token }) => token)
+  const writesByToken = groupBy(writes, ({ token }) => token)
   return {
-    late: lateTokens(writes.filter(({ token }) => token > 0)),
-    torn: [...stored].filter(([, own]) => !isWhole(own)).map(([token]) => token),
-    lost: resolved.filter((token) => !stored.has(token)),
-    storedAfterThrow: thrown.filter((token) => stored.has(token)),
+    stale: findStaleTokens(writes.filter(({ token }) => token > 0)),
+    torn: [...writesByToken].filter(([, callWrites]) => !isWhole(callWrites)).map(([token]) => token),
+    lost: resolved.filter((token) => !writesByToken.has(token)),
+    storedAfterThrow: thrown.filter((token) => writesByToken.has(token)),
   }
 }
 
 /**
  * Finds the ordinary transactions that were committed by a holder after that holder had lost its own connection.
- * Unlike other tears, postgres.js 3 cannot cause this by itself, because the holder writes only after Holdfast's check.
+ * postgres.js 3 can tear transactions in other ways by itself. This one would be Holdfast's fault, because the holder
+ * writes only after Holdfast's check.
  */
 export function findTakenOverTransactions(writes: readonly Write[], disconnected: readonly number[]): number[] {
   const xids = new Set(writes.filter(({ token }) => disconnected.includes(token)).map(({ xid }) => xid))
   return [...new Set(writes.filter(({ token, xid }) => token < 0 && xids.has(xid)).map(({ token }) => token))]
 }
 
-function lateTokens(writes: readonly Write[]): number[] {
-  const newest = new Map<number, number>()
-  const late = new Set<number>()
+function findStaleTokens(writes: readonly Write[]): number[] {
+  const newestTokenByResource = new Map<number, number>()
+  const stale = new Set<number>()
   for (const { resource, token } of writes) {
-    if (token < (newest.get(resource) ?? 0)) late.add(token)
-    else newest.set(resource, token)
+    if (token < (newestTokenByResource.get(resource) ?? 0)) stale.add(token)
+    else newestTokenByResource.set(resource, token)
   }
-  return [...late]
+  return [...stale]
 }
 
 const isWhole = (writes: readonly Write[]): boolean =>
