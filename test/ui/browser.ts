@@ -5,13 +5,13 @@ import { afterAll, afterEach, expect } from 'vitest'
 import { launchChromium } from '../servers/chromium.js'
 
 let browser: Promise<Browser> | undefined
-const pages: Page[] = []
-const messages: string[] = []
+const openPages: Page[] = []
+const consoleMessages: string[] = []
 
-/** Closes the pages. Call it before stopping a server that they poll. */
+/** Closes the pages, and expects that they logged nothing. Call it before stopping a server that they poll. */
 export async function closePages(): Promise<void> {
-  await Promise.all(pages.splice(0).map((page) => page.close()))
-  expect(messages.splice(0)).toEqual([])
+  await Promise.all(openPages.splice(0).map((page) => page.close()))
+  expect(consoleMessages.splice(0)).toEqual([])
 }
 
 afterEach(closePages)
@@ -21,13 +21,13 @@ export async function newPage(options: BrowserContextOptions = {}): Promise<Page
   browser ??= launchChromium()
   const page = await (await browser).newPage({ viewport: { width: 1280, height: 800 }, ...options })
   page.setDefaultTimeout(45_000)
-  page.on('console', (message) => messages.push(message.text()))
-  page.on('pageerror', (error) => messages.push(error.message))
-  pages.push(page)
+  page.on('console', (message) => consoleMessages.push(message.text()))
+  page.on('pageerror', (error) => consoleMessages.push(error.message))
+  openPages.push(page)
   return page
 }
 
-/** No violation by axe-core, and nothing wider than the window. */
+/** Expects that axe-core finds no accessibility violation, and that nothing is wider than the window. */
 export async function expectAccessible(page: Page): Promise<void> {
   await page.evaluate(`window.axe || (() => { ${axe.source} })()`)
   const { violations } = await page.evaluate<axe.AxeResults>('axe.run({ resultTypes: ["violations"] })')

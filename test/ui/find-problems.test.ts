@@ -1,4 +1,4 @@
-// `findProblems`, in virtual time.
+// `findProblems` gives a program the problems that the web UI shows. These tests run in virtual time.
 import { expect, it } from 'vitest'
 import { ClosedError, createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -8,14 +8,15 @@ import { MINUTE, ObservedCluster, SECOND } from '../tasks/health/observed-cluste
 
 const QUIET = { onEvent() {} }
 
-it('findProblems returns the most urgent problem first, with the prefix in its command and not in its key', async () => {
-  const world = new ObservedCluster()
-  const start = (prefix = 'app/') => world.start({ ...QUIET, prefix }).leases
-  start().schedule('report', '1 * * * *', () => Promise.reject(new Error('broken')))
-  await world.advanceUntilSettled(Promise.all([start().acquire('stuck'), start().acquire('long')]))
-  void start().acquire('stuck', { waitMs: Number.POSITIVE_INFINITY })
-  await world.advanceTo(6 * MINUTE)
-  expect(await world.advanceUntilSettled(findProblems(start()))).toStrictEqual([
+it('findProblems returns the most urgent problem first, with the prefix in commands but not in keys', async () => {
+  const cluster = new ObservedCluster()
+  const startClient = (prefix = 'app/') => cluster.start({ ...QUIET, prefix }).leases
+  startClient().schedule('report', '1 * * * *', () => Promise.reject(new Error('broken')))
+  await cluster.advanceUntilSettled(Promise.all([startClient().acquire('stuck'), startClient().acquire('long')]))
+  void startClient().acquire('stuck', { waitMs: Number.POSITIVE_INFINITY })
+  await cluster.advanceTo(6 * MINUTE) // a key is stuck after 5 minutes
+
+  expect(await cluster.advanceUntilSettled(findProblems(startClient()))).toStrictEqual([
     { name: 'Key stuck', key: 'stuck', detail: expect.stringContaining('1 caller waiting') },
     {
       name: 'Run failed',
@@ -24,22 +25,24 @@ it('findProblems returns the most urgent problem first, with the prefix in its c
       command: 'holdfast run-now app/report --scheduled-for 2026-01-01T00:01:00.000Z',
     },
   ])
-  expect(await world.advanceUntilSettled(findProblems(start('other/')))).toEqual([])
-  // The key `long` is not watched for a caller.
-  expect(world.time.nowMs).toBeLessThan(6 * MINUTE + SECOND)
+  expect(await cluster.advanceUntilSettled(findProblems(startClient('other/')))).toEqual([])
+
+  // The key `long` has no waiter, and `findProblems` spends no time watching for one.
+  expect(cluster.time.nowMs).toBeLessThan(6 * MINUTE + SECOND)
 })
 
 it.each(['error', 'hang'] as const)(
-  'findProblems returns "Store down" within 15 s after a store\'s %s',
+  'findProblems returns "Store down" within 15 s if the store fails (%s)',
   async (fault) => {
-    const world = new ObservedCluster()
-    const { leases, network } = world.start(QUIET)
+    const cluster = new ObservedCluster()
+    const { leases, network } = cluster.start(QUIET)
     if (fault === 'hang') network.hang()
     else network.always('any', { dropBefore: 'error' })
-    expect(await world.advanceUntilSettled(findProblems(leases))).toEqual([
+
+    expect(await cluster.advanceUntilSettled(findProblems(leases))).toEqual([
       { name: 'Store down', key: '', detail: expect.any(String) },
     ])
-    expect(world.time.nowMs).toBeLessThan(15 * SECOND)
+    expect(cluster.time.nowMs).toBeLessThan(15 * SECOND)
   },
 )
 
@@ -54,6 +57,7 @@ it.each(['an inspection', 'a listing'])(
       })
     }
     const leases = createLeases({ ...QUIET, store: { ...memoryStore(), list: fail, inspect: fail } })
+
     expect(await findProblems(leases)).toMatchObject([
       { name: 'Store down', detail: `${connectionAdvice('')} (refused)` },
     ])
@@ -61,13 +65,16 @@ it.each(['an inspection', 'a listing'])(
   },
 )
 
-it('findProblems rejects an object that is no client, and a client that is closed before or during the call', async () => {
+it('findProblems rejects an argument that is not a client, and a client that closes before or during the call', async () => {
   await expect(findProblems({} as never)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option: 'leases' })
-  const world = new ObservedCluster()
-  const [before, during] = [world.start(QUIET), world.start(QUIET)]
-  during.network.hang()
-  const found = findProblems(during.leases).catch((error: unknown) => error)
-  await world.advanceUntilSettled(Promise.all([before.leases.close(), during.leases.close()]))
-  expect(await world.advanceUntilSettled(found)).toBeInstanceOf(ClosedError)
-  await expect(world.advanceUntilSettled(findProblems(before.leases))).rejects.toBeInstanceOf(ClosedError)
+
+  const cluster = new ObservedCluster()
+  const closedBefore = cluster.start(QUIET)
+  const closedDuring = cluster.start(QUIET)
+  closedDuring.network.hang() // keeps the call pending until the client closes
+  const pendingCallError = findProblems(closedDuring.leases).catch((error: unknown) => error)
+  await cluster.advanceUntilSettled(Promise.all([closedBefore.leases.close(), closedDuring.leases.close()]))
+
+  expect(await cluster.advanceUntilSettled(pendingCallError)).toBeInstanceOf(ClosedError)
+  await expect(cluster.advanceUntilSettled(findProblems(closedBefore.leases))).rejects.toBeInstanceOf(ClosedError)
 })

@@ -16,14 +16,19 @@ export function createUiFixture() {
   const store = memoryStore({ clock })
   const leases = createLeases({ store, clock, holder: 'web-1', onEvent() {} })
   const ui = createUi({ leases })
-  const open = async (): Promise<Page> => {
+
+  /** Waits for the first poll of the store, and then opens the web UI. */
+  const openPage = async (): Promise<Page> => {
     await clock.advanceUntil(fetchListView(ui))
+
     const server = createServer(ui)
     await once(server.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => server.close().closeAllConnections())
+
     const page = await newPage({ timezoneId: 'UTC' })
     await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
     return page
   }
-  return { clock, store, leases, ui, open }
+
+  return { clock, store, leases, ui, openPage }
 }

@@ -1,4 +1,5 @@
-// The page behind a reverse proxy that rewrites the Host header.
+// The web UI accepts an action only if its Origin matches the host. A reverse proxy that rewrites the Host header must
+// therefore set X-Forwarded-Host.
 import { expect, it, onTestFinished } from 'vitest'
 import { createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -10,15 +11,17 @@ it.each([
   [{ host: 'shop.test' }, 200],
   [{ host: 'backend:3000', 'x-forwarded-host': 'shop.test' }, 200],
   [{ host: 'backend:3000' }, 403],
-])('an action from http://shop.test with the headers %j gets status %i', async (forwarded, status) => {
+])('an action from http://shop.test with the headers %j gets status %i', async (hostHeaders, expectedStatus) => {
   const clock = new VirtualClock()
   const leases = createLeases({ store: memoryStore({ clock }), clock })
   onTestFinished(() => clock.advanceUntil(leases.close()))
-  const headers = { ...forwarded, origin: 'http://shop.test', 'x-holdfast-action': 'stop' }
+  const headers = { ...hostHeaders, origin: 'http://shop.test', 'x-holdfast-action': 'stop' }
+
   const response = requestUi(
     createUi({ leases, actions: true }),
     { key: 'report', token: '1' },
     { method: 'POST', headers },
   )
-  expect((await clock.advanceUntil(response)).status).toBe(status)
+
+  expect((await clock.advanceUntil(response)).status).toBe(expectedStatus)
 })
