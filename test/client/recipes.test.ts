@@ -1,4 +1,5 @@
-// Checks the signal handlers of the docs and examples, and runs the coordinator for node-cron as it is written there.
+// Tests code that users copy: the signal handlers in the docs and examples, and the migration guide's run coordinator
+// for node-cron, which runs here exactly as it is printed.
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -10,28 +11,35 @@ import { ROOT } from '../runner/projects.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
-const read = (path: string) => readFileSync(join(ROOT, path), 'utf8')
-const blockOf = (page: string, name: string) =>
-  new RegExp(`^// ${name}[^]*?(?=^\`\`\`)`, 'm').exec(read(page))?.[0] ?? ''
+const readRepoFile = (path: string) => readFileSync(join(ROOT, path), 'utf8')
 
-it('no signal handler of the docs or examples removes itself, which lets a repeated signal end the process', () => {
-  const paths = ['ls-files', 'README.md', 'docs/*.md', 'examples/*.ts', 'examples/*.js', 'src/*.ts', ':!src/cli']
-  const files = execFileSync('git', paths, { cwd: ROOT, encoding: 'utf8' }).trim().split('\n')
-  expect(files.filter((path) => /SIG(INT|TERM).*process\.once|process\.once\('SIG/.test(read(path)))).toEqual([])
+/** Returns the code block of a Markdown page that starts with the comment `// fileName`. */
+const readCodeBlock = (page: string, fileName: string) =>
+  new RegExp(`^// ${fileName}[^]*?(?=^\`\`\`)`, 'm').exec(readRepoFile(page))?.[0] ?? ''
+
+// `process.once` removes the handler after the first signal, so a repeated signal would kill the process.
+it('the docs, examples and library never register a signal handler with process.once', () => {
+  const gitArgs = ['ls-files', 'README.md', 'docs/*.md', 'examples/*.ts', 'examples/*.js', 'src/*.ts', ':!src/cli']
+  const files = execFileSync('git', gitArgs, { cwd: ROOT, encoding: 'utf8' }).trim().split('\n')
+
+  const oneTimeHandler = /SIG(INT|TERM).*process\.once|process\.once\('SIG/
+  expect(files.filter((path) => oneTimeHandler.test(readRepoFile(path)))).toEqual([])
 })
 
-it('with the coordinator for node-cron, two processes run each scheduled time once', async () => {
+it('with the documented node-cron coordinator, two processes never start the same scheduled run', async () => {
   const postgres = await PostgresServer.start()
   onTestFinished(() => postgres.stop())
+
+  // Builds an application from the docs. It prints the time of each run, and the reason for each skipped run.
   const cwd = mkdtempSync(join(tmpdir(), 'holdfast-cron-'))
   onTestFinished(() => rmSync(cwd, { recursive: true, force: true }))
   mkdirSync(join(cwd, 'node_modules'))
   const packages = { holdfast: '', pg: 'node_modules/pg', 'node-cron': 'test/clients/orms/node_modules/node-cron' }
   for (const [name, path] of Object.entries(packages)) symlinkSync(join(ROOT, path), join(cwd, 'node_modules', name))
-  writeFileSync(join(cwd, 'leases.mjs'), blockOf('docs/getting-started.md', 'leases.mjs'))
+  writeFileSync(join(cwd, 'leases.mjs'), readCodeBlock('docs/getting-started.md', 'leases.mjs'))
   const reportSkips =
     "for (const task of cron.getTasks().values()) task.on('execution:skipped', (e) => console.log(e.reason))"
-  writeFileSync(join(cwd, 'cron.mjs'), blockOf('docs/guides/migrating.md', 'cron.mjs') + reportSkips)
+  writeFileSync(join(cwd, 'cron.mjs'), readCodeBlock('docs/guides/migrating.md', 'cron.mjs') + reportSkips)
 
   const lines: string[] = []
   const env = { PGHOST: '127.0.0.1', PGPORT: `${postgres.port}`, PGUSER: 'postgres' }
@@ -41,14 +49,18 @@ it('with the coordinator for node-cron, two processes run each scheduled time on
     createInterface(child.stdout).on('line', (line) => lines.push(line))
     return { child, closed: once(child, 'close') }
   })
+
+  // node-cron skips a run as `not-elected` if the coordinator has given it to the other process.
   await waitUntil(
     'two runs were left to the other process',
     () => lines.filter((line) => line === 'not-elected')[1],
     100_000,
   )
   for (const { child } of children) child.kill('SIGTERM')
-  expect((await Promise.all(children.map(({ closed }) => closed))).map(([code]) => code)).toEqual([0, 0])
-  const times = lines.filter((line) => /^\d{4}-/.test(line))
-  expect(times.length).toBeGreaterThan(0)
-  expect(times).toEqual([...new Set(times)])
+  const exits = await Promise.all(children.map(({ closed }) => closed))
+  expect(exits.map(([code]) => code)).toEqual([0, 0])
+
+  const runTimes = lines.filter((line) => /^\d{4}-/.test(line))
+  expect(runTimes.length).toBeGreaterThan(0)
+  expect(runTimes).toEqual([...new Set(runTimes)])
 })

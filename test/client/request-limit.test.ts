@@ -1,179 +1,204 @@
-// With thousands of keys, requests go out as fast as the store answers. Each timeout counts from when it is sent.
+// A client limits its requests in flight, so that thousands of keys do not overload the store. The limit is 64, and
+// rises up to 512 on a fast store that batches. Other requests are queued, and their timeouts start when they are sent.
 import { describe, expect, it } from 'vitest'
 import { type LeaseStore, StoreError } from '../../src/index.js'
-import { createClientFixture, type TrackedPromise, track } from './fixture.js'
+import { type ClientFixture, createClientFixture, type TrackedPromise, track } from './fixture.js'
 
 const KEYS = Array.from({ length: 2_000 }, (_, i) => `k${i}`)
 
+const countInState = (calls: TrackedPromise<unknown>[], expectedState: 'resolved' | 'rejected') =>
+  calls.filter(({ state }) => state() === expectedState).length
+
 /**
- * A store that serves one request at a time, in `pace.eachMs`, and is `pace.roundTripMs` away. `most` is the peak
- * number of requests in flight.
+ * A store that serves one acquire or release at a time, each in `serviceMs`, behind a network that adds `roundTripMs`.
+ * A test can change both through `latency`. `batches` only sets the capability that the store declares.
  */
-function slow(
-  world: ReturnType<typeof createClientFixture>,
-  eachMs: number,
-  { batches = false, roundTripMs = 0 } = {},
-) {
-  const { clock, net } = world
-  const pace = { eachMs, roundTripMs }
-  const seen = { most: 0, requests: [] as string[] }
-  let [underWay, freeAtMs] = [0, 0]
-  const served = async <Answer>(request: string, answer: () => Promise<Answer>) => {
-    seen.requests.push(request)
-    seen.most = Math.max(seen.most, ++underWay)
-    freeAtMs = Math.max(freeAtMs, clock.monoMs()) + pace.eachMs
-    await world.sleep(freeAtMs - clock.monoMs() + pace.roundTripMs)
-    underWay--
-    return await answer()
+function createSlowStore(fixture: ClientFixture, serviceMs: number, { batches = false, roundTripMs = 0 } = {}) {
+  const { clock, net } = fixture
+  const latency = { serviceMs, roundTripMs }
+  const stats = { peakInFlight: 0, requests: [] as string[] }
+  let inFlight = 0
+  let busyUntilMs = 0
+
+  const serve = async <Response>(request: string, respond: () => Promise<Response>) => {
+    stats.requests.push(request)
+    stats.peakInFlight = Math.max(stats.peakInFlight, ++inFlight)
+    busyUntilMs = Math.max(busyUntilMs, clock.monoMs()) + latency.serviceMs
+    await fixture.sleep(busyUntilMs - clock.monoMs() + latency.roundTripMs)
+    inFlight--
+    return await respond()
   }
+
   const store: LeaseStore = {
     ...net,
     capabilities: batches ? { ...net.capabilities, batches } : net.capabilities,
-    acquire: (request, call) => served(`acquire ${request.key}`, () => net.acquire(request, call)),
-    release: (grant, call) => served(`release ${grant.key}`, () => net.release(grant, call)),
+    acquire: (request, call) => serve(`acquire ${request.key}`, () => net.acquire(request, call)),
+    release: (grant, call) => serve(`release ${grant.key}`, () => net.release(grant, call)),
   }
-  return { store, seen, pace }
+  return { store, stats, latency }
 }
 
-describe.each([false, true])('2,000 acquires at once on a store that needs ten seconds (batches: %s)', (batches) => {
+describe.each([false, true])('2,000 concurrent acquires that take the store ten seconds (batches: %s)', (batches) => {
+  const SERVICE_MS = 5
+
   it('all keys are granted and released, although the call timeout is two seconds', async () => {
-    const world = createClientFixture()
-    const { clock, client, eventsOfType: eventsOf } = world
-    const { store, seen } = slow(world, 5, { batches })
+    const fixture = createClientFixture()
+    const { clock, client, eventsOfType } = fixture
+    const { store, stats } = createSlowStore(fixture, SERVICE_MS, { batches })
     const leases = client({ store })
-    const waits = KEYS.map((key) => track(leases.acquire(key)))
-    await clock.advance(5 * KEYS.length)
-    expect(waits.filter(({ state: is }) => is() === 'resolved')).toHaveLength(KEYS.length)
-    expect(seen.most).toBe(64)
-    const last = waits.at(-1)?.value()
-    expect(last?.remainingMs).toBeGreaterThan(26_000) // the ttl counts from when its request was sent
-    const released = waits.map(({ value }) => track(value().release()))
-    await clock.advance(5 * KEYS.length)
-    expect(released.filter(({ state: is, value }) => is() === 'resolved' && value().is === 'released')).toHaveLength(
-      KEYS.length,
-    )
-    expect(seen.requests).toHaveLength(2 * KEYS.length)
-    expect(eventsOf('release-failed')).toEqual([])
+
+    const acquires = KEYS.map((key) => track(leases.acquire(key)))
+    await clock.advance(SERVICE_MS * KEYS.length)
+    expect(countInState(acquires, 'resolved')).toBe(KEYS.length)
+    expect(stats.peakInFlight).toBe(64)
+    // The TTL counts from when the request was sent, so the last lease has lost little of its 27 s in the queue.
+    const lastLease = acquires.at(-1)?.value()
+    expect(lastLease?.remainingMs).toBeGreaterThan(26_000)
+
+    const releases = acquires.map(({ value }) => track(value().release()))
+    await clock.advance(SERVICE_MS * KEYS.length)
+    const confirmedReleases = releases.filter(({ state, value }) => state() === 'resolved' && value().is === 'released')
+    expect(confirmedReleases).toHaveLength(KEYS.length)
+    expect(stats.requests).toHaveLength(2 * KEYS.length) // no request was repeated
+    expect(eventsOfType('release-failed')).toEqual([])
     expect(clock.keepsAlive).toBe(false)
   })
 
   it('queued acquires delay neither the release nor the renewal of another lease', async () => {
-    const world = createClientFixture()
-    const { clock, net, client } = world
-    const { store, seen } = slow(world, 5, { batches })
+    const fixture = createClientFixture()
+    const { clock, net, client } = fixture
+    const { store, stats } = createSlowStore(fixture, SERVICE_MS, { batches })
     const leases = client({ store, ttlMs: 4_000 })
     const lease = await clock.advanceUntil(leases.acquire('mine'))
     for (const key of KEYS) void leases.acquire(key).catch(() => {})
+
     await lease.renew()
     expect(net.callsOf('renew')).toHaveLength(1)
-    const released = track(lease.release())
-    await clock.advance(5 * 100)
-    expect(released.value()).toEqual({ is: 'released' })
-    expect(seen.requests.indexOf('release mine')).toBeLessThan(100)
+
+    // The release waits only for the 64 acquires that the store has already received.
+    const release = track(lease.release())
+    await clock.advance(SERVICE_MS * 100)
+    expect(release.value()).toEqual({ is: 'released' })
+    expect(stats.requests.indexOf('release mine')).toBeLessThan(100)
   })
 
-  it('queued acquires are dropped if their callers have given up', async () => {
-    const world = createClientFixture()
-    const { clock, client, net } = world
-    const { store, seen } = slow(world, 5, { batches })
+  it('queued acquires whose callers have aborted are neither sent nor withdrawn', async () => {
+    const fixture = createClientFixture()
+    const { clock, client, net } = fixture
+    const { store, stats } = createSlowStore(fixture, SERVICE_MS, { batches })
     const leases = client({ store })
     const controller = new AbortController()
-    const waits = KEYS.map((key, i) => track(leases.acquire(key, i < 1_000 ? {} : { signal: controller.signal })))
+    const acquires = KEYS.map((key, i) => track(leases.acquire(key, i < 1_000 ? {} : { signal: controller.signal })))
+
     controller.abort('enough')
-    await clock.advance(5 * KEYS.length)
-    expect(waits.filter(({ state: is }) => is() === 'resolved')).toHaveLength(1_000)
-    expect(seen.requests).toHaveLength(1_000)
+    await clock.advance(SERVICE_MS * KEYS.length)
+
+    expect(countInState(acquires, 'resolved')).toBe(1_000)
+    expect(stats.requests).toHaveLength(1_000)
     expect(net.callsOf('withdraw')).toEqual([])
   })
 })
 
+// On a store that batches, the limit is the number of responses in the last sampling period. A period lasts a twentieth
+// of the call timeout, and at most 100 ms.
 describe('the limit of requests in flight', () => {
-  const countResolved = (calls: TrackedPromise<unknown>[]) =>
-    calls.filter(({ state: is }) => is() === 'resolved').length
-
   it.each([
     [512, 'batches, 1 ms away', { batches: true, roundTripMs: 1 }, 2_000],
     [512, 'batches, 30 ms away', { batches: true, roundTripMs: 30 }, 2_000],
     [64, 'does not batch', { batches: false, roundTripMs: 1 }, 2_000],
     [64, 'batches, but needs a tenth of the timeout', { batches: true, roundTripMs: 30 }, 300],
     [64, 'batches, but needs 200 ms, however long the timeout is', { batches: true, roundTripMs: 200 }, 10_000],
-  ])('is %i for acquires and for releases on a store that %s', async (most, _, options, callTimeoutMs) => {
-    const world = createClientFixture()
-    const { store, seen } = slow(world, 0, options)
-    const leases = world.client({ store, callTimeoutMs, ttlMs: 60_000 })
-    const held = await world.clock.advanceUntil(Promise.all(KEYS.map((key) => leases.acquire(key))))
-    expect(seen.most).toBe(most)
-    seen.most = 0
-    await world.clock.advanceUntil(Promise.all(held.map((lease) => lease.release())))
-    expect(seen.most).toBe(most)
+  ])('%i acquires or releases are in flight on a store that %s', async (limit, _, storeOptions, callTimeoutMs) => {
+    const fixture = createClientFixture()
+    const { store, stats } = createSlowStore(fixture, 0, storeOptions)
+    const leases = fixture.client({ store, callTimeoutMs, ttlMs: 60_000 })
+
+    const heldLeases = await fixture.clock.advanceUntil(Promise.all(KEYS.map((key) => leases.acquire(key))))
+    expect(stats.peakInFlight).toBe(limit)
+
+    stats.peakInFlight = 0
+    await fixture.clock.advanceUntil(Promise.all(heldLeases.map((lease) => lease.release())))
+    expect(stats.peakInFlight).toBe(limit)
   })
 
-  it('falls back to 64 when a store that batches slows down, and all 2,000 acquires succeed', async () => {
-    const world = createClientFixture({ enforcesTimeouts: false })
-    const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
-    const leases = world.client({ store })
-    const waits = KEYS.map((key) => track(leases.tryAcquire(key)))
-    await world.clock.advance(4)
-    expect(seen.most).toBe(512)
-    pace.eachMs = 5
-    await world.clock.advance(4_000)
-    seen.most = 0
-    await world.clock.advance(6_000)
-    expect(seen.most).toBe(64)
-    expect(waits.filter(({ state: is, value }) => is() === 'resolved' && value() !== null)).toHaveLength(KEYS.length)
+  it('the limit falls back to 64 when a store that batches slows down, and all 2,000 acquires succeed', async () => {
+    const fixture = createClientFixture({ enforcesTimeouts: false })
+    const { store, stats, latency } = createSlowStore(fixture, 0, { batches: true, roundTripMs: 1 })
+    const leases = fixture.client({ store })
+    const acquires = KEYS.map((key) => track(leases.tryAcquire(key)))
+    await fixture.clock.advance(4) // a few round trips raise the limit
+    expect(stats.peakInFlight).toBe(512)
+
+    latency.serviceMs = 5
+    await fixture.clock.advance(4_000) // the store works off the requests that were sent under the high limit
+    stats.peakInFlight = 0
+    await fixture.clock.advance(6_000)
+
+    expect(stats.peakInFlight).toBe(64)
+    expect(acquires.filter(({ state, value }) => state() === 'resolved' && value() !== null)).toHaveLength(KEYS.length)
   })
 
-  it('falls back to 64 when a store takes half a second for each batch, and answers it all at once', async () => {
-    const world = createClientFixture()
-    const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
-    const leases = world.client({ store })
+  // So many responses at the same moment could be mistaken for a fast store.
+  it('the limit falls back to 64 when a store answers a whole batch together, but after half a second', async () => {
+    const fixture = createClientFixture()
+    const { store, stats, latency } = createSlowStore(fixture, 0, { batches: true, roundTripMs: 1 })
+    const leases = fixture.client({ store })
     for (const key of KEYS) track(leases.acquire(key))
-    await world.clock.advance(3)
-    pace.roundTripMs = 500
-    await world.clock.advance(700)
-    expect(seen.most).toBe(512)
-    await world.clock.advance(500)
-    seen.most = 0
-    await world.clock.advance(1_000)
-    expect(seen.most).toBe(64)
+    await fixture.clock.advance(3) // a few round trips raise the limit
+
+    latency.roundTripMs = 500
+    await fixture.clock.advance(700)
+    expect(stats.peakInFlight).toBe(512)
+
+    await fixture.clock.advance(500)
+    stats.peakInFlight = 0
+    await fixture.clock.advance(1_000)
+    expect(stats.peakInFlight).toBe(64)
   })
 
-  it('starts at 64 again after an idle second', async () => {
-    const world = createClientFixture()
-    const { store, seen, pace } = slow(world, 0, { batches: true, roundTripMs: 1 })
-    const leases = world.client({ store })
-    await world.clock.advanceUntil(Promise.all(KEYS.slice(0, 600).map((key) => leases.acquire(`warm ${key}`))))
-    await world.clock.advance(1_000)
-    seen.most = 0
-    pace.eachMs = 5
-    await world.clock.advanceUntil(Promise.all(KEYS.slice(0, 600).map((key) => leases.acquire(key))))
-    expect(seen.most).toBe(64)
+  it('the limit starts at 64 again after an idle second', async () => {
+    const fixture = createClientFixture()
+    const { store, stats, latency } = createSlowStore(fixture, 0, { batches: true, roundTripMs: 1 })
+    const leases = fixture.client({ store })
+    await fixture.clock.advanceUntil(Promise.all(KEYS.slice(0, 600).map((key) => leases.acquire(`warm ${key}`))))
+    await fixture.clock.advance(1_000)
+
+    stats.peakInFlight = 0
+    latency.serviceMs = 5 // too slow to raise the limit again
+    await fixture.clock.advanceUntil(Promise.all(KEYS.slice(0, 600).map((key) => leases.acquire(key))))
+
+    expect(stats.peakInFlight).toBe(64)
   })
 
-  it('rises only as far as a store that four clients share responds in time', async () => {
-    const world = createClientFixture()
-    const { store, seen } = slow(world, 0.25, { batches: true })
-    const clients = Array.from({ length: 4 }, () => world.client({ store }))
-    const waits = clients.flatMap((leases, n) => KEYS.slice(0, 600).map((key) => track(leases.acquire(n + key))))
-    await world.clock.advance(600)
-    expect(countResolved(waits)).toBe(2_400)
-    expect(seen.most).toBeGreaterThan(4 * 64)
-    expect(seen.most).toBeLessThan(800) // The store needs 200 ms for 800 requests.
+  it('four clients that share a store raise their limits only as far as the store still responds in time', async () => {
+    const fixture = createClientFixture()
+    const { store, stats } = createSlowStore(fixture, 0.25, { batches: true })
+    const clients = Array.from({ length: 4 }, () => fixture.client({ store }))
+
+    const acquires = clients.flatMap((leases, i) => KEYS.slice(0, 600).map((key) => track(leases.acquire(i + key))))
+    await fixture.clock.advance(600) // 2,400 requests of 0.25 ms each
+
+    expect(countInState(acquires, 'resolved')).toBe(2_400)
+    expect(stats.peakInFlight).toBeGreaterThan(4 * 64)
+    expect(stats.peakInFlight).toBeLessThan(800) // The store needs 200 ms for 800 requests.
   })
 })
 
-describe('2,000 acquires at once', () => {
+describe('thousands of concurrent acquires on a failing store', () => {
   it.each([
     [8_000, { callTimeoutMs: 2_000 }],
-    [17_000, {}],
-  ])('all acquires fail within %i ms if the store does not answer, with the options %j', async (withinMs, options) => {
+    [17_000, {}], // by default, the client also waits up to 15 s for a late response
+  ])('all acquires fail within %i ms if the store hangs, with the options %j', async (withinMs, options) => {
     const { clock, net, client } = createClientFixture()
     const leases = client(options)
     net.hang()
-    const waits = KEYS.map((key) => track(leases.tryAcquire(key)))
+
+    const acquires = KEYS.map((key) => track(leases.tryAcquire(key)))
     await clock.advance(withinMs)
-    expect(waits.filter(({ state: is }) => is() === 'rejected')).toHaveLength(KEYS.length)
-    expect(waits.at(-1)?.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
+
+    expect(countInState(acquires, 'rejected')).toBe(KEYS.length)
+    // The last request never left the queue, so the store has certainly not applied it.
+    expect(acquires.at(-1)?.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
   it('all acquires fail without a stack overflow if the store throws synchronously', async () => {
@@ -182,8 +207,10 @@ describe('2,000 acquires at once', () => {
       throw new StoreError('not today', { outcome: 'none' })
     }
     const leases = client({ store: { ...memory, acquire } })
-    const waits = Array.from({ length: 20_000 }, (_, i) => track(leases.tryAcquire(`k${i}`)))
+
+    const acquires = Array.from({ length: 20_000 }, (_, i) => track(leases.tryAcquire(`k${i}`)))
     await clock.settle()
-    expect(waits.filter(({ state: is }) => is() === 'rejected')).toHaveLength(20_000)
+
+    expect(countInState(acquires, 'rejected')).toBe(20_000)
   })
 })

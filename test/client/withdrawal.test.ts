@@ -1,371 +1,425 @@
-// A caller that gives up withdraws its claim, so that a delayed request cannot leave an orphaned lease (G6).
+// A caller that gives up withdraws its claim: the store frees the key and refuses later requests with that claim. So a
+// delayed request cannot leave an orphaned lease (guarantee G6 in docs/guarantees.md).
 import { describe, expect, it } from 'vitest'
 import type { LeaseStore } from '../../src/index.js'
 import { type ClientFixture, createClientFixture, createGate, track } from './fixture.js'
 
-const claimsOf = (world: ClientFixture, operation: 'acquire' | 'withdraw') =>
-  world.net.callsOf(operation).map(({ request }) => request.claim)
+const sentClaims = (fixture: ClientFixture, operation: 'acquire' | 'withdraw') =>
+  fixture.net.callsOf(operation).map(({ request }) => request.claim)
 
 /** Lets all delayed requests arrive, and returns the holder of the key. */
-async function holderInTheEnd(world: ClientFixture): Promise<string | undefined> {
-  world.net.heal()
-  await world.clock.advance(2_000)
-  return world.readHolder('k')
+async function healAndReadHolder(fixture: ClientFixture): Promise<string | undefined> {
+  fixture.net.heal()
+  await fixture.clock.advance(2_000)
+  return fixture.readHolder('k')
 }
 
 describe('an abandoned acquire', () => {
   it('a claim is withdrawn if its caller aborts while the request is in flight', async () => {
-    const world = createClientFixture()
-    const { clock, net, client } = world
+    const fixture = createClientFixture()
+    const { clock, net, client } = fixture
     net.next('acquire', { hang: true })
     const controller = new AbortController()
-    const given = track(client().acquire('k', { signal: controller.signal, ttlMs: 60_000 }))
+    const acquiring = track(client().acquire('k', { signal: controller.signal, ttlMs: 60_000 }))
     await clock.settle()
+
     controller.abort(new Error('stop'))
     await clock.settle()
-    expect(given.state()).toBe('rejected')
-    expect(claimsOf(world, 'withdraw')).toEqual(claimsOf(world, 'acquire'))
-    expect(await holderInTheEnd(world)).toBeUndefined()
-    expect(claimsOf(world, 'acquire')).toHaveLength(1)
+
+    expect(acquiring.state()).toBe('rejected')
+    expect(sentClaims(fixture, 'withdraw')).toEqual(sentClaims(fixture, 'acquire'))
+    expect(await healAndReadHolder(fixture)).toBeUndefined()
+    expect(sentClaims(fixture, 'acquire')).toHaveLength(1)
   })
 
-  it('a claim is withdrawn if its caller aborts in the turn of the grant', async () => {
-    const world = createClientFixture()
-    const { clock, memory, net, client } = world
+  it('a claim is withdrawn if its caller aborts in the same event loop turn as the grant arrives', async () => {
+    const fixture = createClientFixture()
+    const { clock, memory, net, client } = fixture
     await memory.acquire({ key: 'k', claim: 'elsewhere', holder: 'elsewhere', ttlMs: 300 })
     const controller = new AbortController()
-    const granted: string[] = []
+    const grantedClaims: string[] = []
     const store: LeaseStore = {
       ...net,
       acquire: (request, call) => {
-        const answer = net.acquire(request, call)
-        // Two microtasks after the answer, the client has received it but has not made a lease yet.
-        void answer.then(({ is }) => {
+        const response = net.acquire(request, call)
+        // Two microtasks after the response, the client has received it but has not made a lease yet.
+        void response.then(({ is }) => {
           if (is !== 'granted') return
-          granted.push(request.claim)
+          grantedClaims.push(request.claim)
           queueMicrotask(() => controller.abort(new Error('stop')))
         })
-        return answer
+        return response
       },
     }
-    const given = track(client({ store }).acquire('k', { signal: controller.signal }))
+
+    const acquiring = track(client({ store }).acquire('k', { signal: controller.signal }))
     await clock.advance(1_000)
-    expect(given.state()).toBe('rejected')
-    expect(granted).toHaveLength(1)
-    expect(claimsOf(world, 'withdraw')).toEqual(granted)
+    expect(acquiring.state()).toBe('rejected')
+    expect(grantedClaims).toHaveLength(1)
+    expect(sentClaims(fixture, 'withdraw')).toEqual(grantedClaims)
+
     await clock.advance(1_000)
-    expect(await world.readHolder('k')).toBeUndefined()
+    expect(await fixture.readHolder('k')).toBeUndefined()
   })
 
-  it('a claim is withdrawn if waitMs ends while a later request is in flight', async () => {
-    const world = createClientFixture({ fair: false })
-    const { clock, memory, net, client } = world
-    const elsewhere = { key: 'k', claim: 'elsewhere', holder: 'elsewhere', ttlMs: 300, token: 1 }
-    await memory.acquire(elsewhere)
+  it('a claim is withdrawn if the wait times out while a retry is in flight', async () => {
+    const fixture = createClientFixture({ fair: false })
+    const { clock, memory, net, client } = fixture
+    const otherLease = { key: 'k', claim: 'elsewhere', holder: 'elsewhere', ttlMs: 300, token: 1 }
+    await memory.acquire(otherLease)
+    // The first request is refused. The retry would get the expired key, but hangs until after the wait.
     net.next('acquire', {}, { hang: true })
     net.dropWakeUps = true
-    const waiting = track(client().acquire('k', { waitMs: 1_000, ttlMs: 60_000, retry: () => 500 }))
+
+    const waiter = track(client().acquire('k', { waitMs: 1_000, ttlMs: 60_000, retry: () => 500 }))
     await clock.advance(1_000)
-    expect(waiting.error()).toMatchObject({ code: 'LEASE_HELD' }) // the last answer that there was
+
+    expect(waiter.error()).toMatchObject({ code: 'LEASE_HELD' }) // the last response that the caller received
     expect(net.callsOf('withdraw')).toHaveLength(1)
-    expect(await holderInTheEnd(world)).toBeUndefined()
+    expect(await healAndReadHolder(fixture)).toBeUndefined()
   })
 
-  it('a grant that is answered too late to be of use is withdrawn, and the next attempt has a new claim', async () => {
-    const world = createClientFixture({ enforcesTimeouts: false })
-    const { clock, net, client } = world
+  it('a grant that arrives after its deadline is withdrawn, and the next attempt has a new claim', async () => {
+    const fixture = createClientFixture({ enforcesTimeouts: false })
+    const { clock, net, client } = fixture
+
+    // For comparison: this request times out before the deadline at 900 ms. Its repeat is answered in time, so the
+    // claim is kept.
     net.next('acquire', { delayAfterMs: 900 })
-    const asked = client().acquire('k', {
-      ttlMs: 1_000,
-      marginMs: 100,
-      renewEveryMs: 100,
-      callTimeoutMs: 799,
-      renew: false,
-    })
-    const answer = track(asked)
+    const repeatedAcquire = track(
+      client().acquire('k', { ttlMs: 1_000, marginMs: 100, renewEveryMs: 100, callTimeoutMs: 799, renew: false }),
+    )
     await clock.advance(2_000)
-    const [late] = claimsOf(world, 'acquire')
-    expect(answer.value().grant.claim).toBe(late) // the repeated request was answered in time
+    const [originalClaim] = sentClaims(fixture, 'acquire')
+    expect(repeatedAcquire.value().grant.claim).toBe(originalClaim)
+
+    // This request has a long timeout and is not repeated, so its grant arrives 50 ms after the deadline.
     net.next('acquire', { delayAfterMs: 950 })
-    const slow = track(client().acquire('k2', { ttlMs: 1_000, marginMs: 100, callTimeoutMs: 2_000, renew: false }))
+    const lateAcquire = track(
+      client().acquire('k2', { ttlMs: 1_000, marginMs: 100, callTimeoutMs: 2_000, renew: false }),
+    )
     await clock.advance(960)
-    await clock.advanceUntil(() => slow.state() !== 'waiting')
-    const [first, second] = net.callsOf('acquire').filter(({ request }) => request.key === 'k2')
-    expect(second?.request.claim).not.toBe(first?.request.claim)
-    expect(claimsOf(world, 'withdraw')).toEqual([first?.request.claim])
-    expect(slow.value().grant.claim).toBe(second?.request.claim)
+    await clock.advanceUntil(() => lateAcquire.state() !== 'waiting')
+
+    const [lateCall, nextCall] = net.callsOf('acquire').filter(({ request }) => request.key === 'k2')
+    expect(nextCall?.request.claim).not.toBe(lateCall?.request.claim)
+    expect(sentClaims(fixture, 'withdraw')).toEqual([lateCall?.request.claim])
+    expect(lateAcquire.value().grant.claim).toBe(nextCall?.request.claim)
   })
 
-  it('a claim is withdrawn if both its request and the repeat have an unknown outcome', async () => {
-    const world = createClientFixture()
-    const { clock, net, client } = world
+  it('a claim is withdrawn if the responses to both its request and the repeat are lost', async () => {
+    const fixture = createClientFixture()
+    const { clock, net, client } = fixture
     net.always('acquire', { dropAfter: true })
-    const tried = track(client().tryAcquire('k', { ttlMs: 60_000, callTimeoutMs: 100 }))
+
+    const attempt = track(client().tryAcquire('k', { ttlMs: 60_000, callTimeoutMs: 100 }))
     await clock.advance(200)
-    expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
-    const [first, second] = claimsOf(world, 'acquire')
-    expect(second).toBe(first)
-    expect(claimsOf(world, 'withdraw')).toEqual([first])
-    expect(await world.readHolder('k')).toBeUndefined()
+
+    expect(attempt.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+    const [firstClaim, repeatedClaim] = sentClaims(fixture, 'acquire')
+    expect(repeatedClaim).toBe(firstClaim)
+    expect(sentClaims(fixture, 'withdraw')).toEqual([firstClaim])
+    expect(await fixture.readHolder('k')).toBeUndefined()
   })
 
   it('a claim whose request was certainly not applied is not withdrawn', async () => {
     const { clock, net, client } = createClientFixture()
     net.always('acquire', { dropBefore: 'error' })
-    const tried = track(client().tryAcquire('k'))
+
+    const attempt = track(client().tryAcquire('k'))
     await clock.advance(5_000)
-    expect(tried.error()).toMatchObject({ outcome: 'none' })
+
+    expect(attempt.error()).toMatchObject({ outcome: 'none' })
     expect(net.calls.map(({ operation }) => operation)).toEqual(['acquire'])
   })
 
-  it('a claim is withdrawn if its caller aborts between the timeout and the grant', async () => {
-    const world = createClientFixture({ enforcesTimeouts: false })
-    const { clock, memory, net, client } = world
+  it('a claim is withdrawn if its caller aborts after the request timed out, before the late grant', async () => {
+    const fixture = createClientFixture({ enforcesTimeouts: false })
+    const { clock, memory, net, client } = fixture
     net.always('acquire', { delayAfterMs: 500 })
     const controller = new AbortController()
-    const waiting = track(
+    const waiter = track(
       client().acquire('k', { callTimeoutMs: 100, ttlMs: 60_000, signal: controller.signal, retry: () => 60_000 }),
     )
     net.dropWakeUps = true
+
+    // The store has granted the key, but the caller has no response yet, and sleeps until its next attempt.
     await clock.advance(499)
-    expect(waiting.state()).toBe('waiting')
+    expect(waiter.state()).toBe('waiting')
     expect((await memory.inspect('k'))?.state).toBe('held')
+
     controller.abort()
     await clock.settle()
-    expect(await world.readHolder('k')).toBeUndefined()
+    expect(await fixture.readHolder('k')).toBeUndefined()
   })
 
-  it("a withdrawn claim leaves its place in the store's queue to the next", async () => {
-    const world = createClientFixture()
-    const { clock, memory, client } = world
+  it("a waiter that aborts is removed from the store's queue", async () => {
+    const { clock, memory, client } = createClientFixture()
     await client().acquire('k')
     const controller = new AbortController()
-    const waiting = track(client().acquire('k', { signal: controller.signal }))
+    const waiter = track(client().acquire('k', { signal: controller.signal }))
     await clock.advance(100)
     expect((await memory.inspect('k'))?.waiters).toHaveLength(1)
+
     controller.abort()
     await clock.settle()
-    expect(waiting.state()).toBe('rejected')
+
+    expect(waiter.state()).toBe('rejected')
     expect((await memory.inspect('k'))?.waiters).toEqual([])
   })
 
-  it('a claim is withdrawn if only a late answer shows that it was queued', async () => {
-    const world = createClientFixture({ enforcesTimeouts: false })
-    const { clock, memory, net, client } = world
+  it('a claim is withdrawn if only a late response shows that it was queued', async () => {
+    const { clock, memory, net, client } = createClientFixture({ enforcesTimeouts: false })
     await client().acquire('k')
     net.always('acquire', { delayAfterMs: 500 })
     const controller = new AbortController()
     const { signal } = controller
-    const waiting = track(client().acquire('k', { callTimeoutMs: 100, signal, retry: () => 60_000 }))
-    await clock.advance(1_000)
+    const waiter = track(client().acquire('k', { callTimeoutMs: 100, signal, retry: () => 60_000 }))
+    await clock.advance(1_000) // the requests time out, and their responses arrive while the waiter sleeps
+
     controller.abort()
     await clock.settle()
-    expect(waiting.state()).toBe('rejected')
+
+    expect(waiter.state()).toBe('rejected')
     expect((await memory.inspect('k'))?.waiters).toEqual([])
   })
 })
 
 describe('a waiter that gave up', () => {
-  it.each(['aborted', 'timed out'])('a waiter that has %s sends only one withdrawal', async (how) => {
-    const world = createClientFixture()
-    const { clock, net, client } = world
+  it.each(['aborted', 'timed out'])('a waiter that has %s sends one withdrawal, and then nothing', async (ending) => {
+    const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k')
     const controller = new AbortController()
-    const waitMs = how === 'aborted' ? Number.POSITIVE_INFINITY : 1_500
-    const waiting = track(client().acquire('k', { waitMs, signal: controller.signal }))
+    const waitMs = ending === 'aborted' ? Number.POSITIVE_INFINITY : 1_500
+    const waiter = track(client().acquire('k', { waitMs, signal: controller.signal }))
+
     await clock.advance(1_500)
-    if (how === 'aborted') controller.abort()
+    if (ending === 'aborted') controller.abort()
     await clock.settle()
-    expect(waiting.state()).toBe('rejected')
-    const sent = net.calls.length
-    // After a timeout, the error asks how long the key has been held.
-    const last = how === 'aborted' ? ['withdraw'] : ['inspect', 'withdraw']
-    expect(
-      net.calls
-        .slice(-last.length)
-        .map(({ operation }) => operation)
-        .sort(),
-    ).toEqual(last)
+    expect(waiter.state()).toBe('rejected')
+
+    const callsSoFar = net.calls.length
+    // After a timeout, the client also inspects the key, so that the error can say how long it has been held.
+    const expectedOperations = ending === 'aborted' ? ['withdraw'] : ['inspect', 'withdraw']
+    const lastOperations = net.calls.slice(-expectedOperations.length).map(({ operation }) => operation)
+    expect(lastOperations.sort()).toEqual(expectedOperations)
+
     await lease.release()
     await clock.advance(60_000)
-    expect(net.calls.slice(sent).map(({ operation }) => operation)).toEqual(['release'])
+    expect(net.calls.slice(callsSoFar).map(({ operation }) => operation)).toEqual(['release'])
   })
 })
 
-describe('a lease that was lost with a request on its way', () => {
-  const lose = async (world: ClientFixture) => {
-    const { clock, net, client } = world
+// A delayed request could lock the key again after its lease is lost. The withdrawal prevents that, but it also frees
+// the key, so it waits until the lease's expiry or release to give the work time to stop.
+describe('a lost lease', () => {
+  /** Returns at the lease's deadline, 1 s before its expiry, while its renewals are still in flight. */
+  const loseLeaseWithRenewalsInFlight = async (fixture: ClientFixture) => {
+    const { clock, net, client } = fixture
     const lease = await client().acquire('k', { ttlMs: 10_000, marginMs: 1_000 })
     await clock.advance(4_000)
-    net.hang('renew') // each renewal from here on stays on its way
+
+    net.hang('renew')
     await clock.advanceUntil(() => !lease.held)
-    expect(clock.monoMs()).toBe(1_000 + 9_000)
+
+    expect(clock.monoMs()).toBe(1_000 + 9_000) // the clock starts at 1,000
     return lease
   }
 
   it('a lost lease with a request in flight is withdrawn at its known expiry, not earlier', async () => {
-    const world = createClientFixture()
-    const { clock, net } = world
-    const lease = await lose(world)
+    const fixture = createClientFixture()
+    const { clock, net } = fixture
+    const lease = await loseLeaseWithRenewalsInFlight(fixture)
+
     await clock.advance(999)
     expect(net.callsOf('withdraw')).toEqual([])
+
     await clock.advance(1)
-    expect(claimsOf(world, 'withdraw')).toEqual([lease.grant.claim])
+    expect(sentClaims(fixture, 'withdraw')).toEqual([lease.grant.claim])
   })
 
   it('a lost lease with a request in flight is withdrawn as soon as it is released', async () => {
-    const world = createClientFixture()
-    const { net } = world
-    const lease = await lose(world)
+    const fixture = createClientFixture()
+    const { net } = fixture
+    const lease = await loseLeaseWithRenewalsInFlight(fixture)
+
     expect(await lease.release()).toEqual({ is: 'lost', reason: 'deadline' })
-    expect(claimsOf(world, 'withdraw')).toEqual([lease.grant.claim])
+
+    expect(sentClaims(fixture, 'withdraw')).toEqual([lease.grant.claim])
     expect(net.callsOf('release')).toEqual([])
-    expect(await holderInTheEnd(world)).toBeUndefined() // the late renewals were refused
+    expect(await healAndReadHolder(fixture)).toBeUndefined() // the late renewals were refused
   })
 
-  it('a lost lease is withdrawn only once', async () => {
-    const world = createClientFixture()
-    const lease = await lose(world)
-    await world.clock.advance(1_000)
+  it('a lost lease that was withdrawn at its expiry is not withdrawn again when it is released', async () => {
+    const fixture = createClientFixture()
+    const lease = await loseLeaseWithRenewalsInFlight(fixture)
+
+    await fixture.clock.advance(1_000)
     await lease.release()
-    await world.clock.advance(10_000)
-    expect(claimsOf(world, 'withdraw')).toHaveLength(1)
+    await fixture.clock.advance(10_000)
+
+    expect(sentClaims(fixture, 'withdraw')).toHaveLength(1)
   })
 
-  it('a lost lease is withdrawn if one of its acquires may still arrive', async () => {
-    const world = createClientFixture()
-    const { clock, net, client } = world
+  it('a lost lease is withdrawn if one of its acquire requests may still arrive', async () => {
+    const fixture = createClientFixture()
+    const { clock, net, client } = fixture
+    // The first request reaches the store only after 30 s. Its repeat gets the lease.
     net.next('acquire', { delayBeforeMs: 30_000 })
-    const asked = track(client().acquire('k', { ttlMs: 10_000, marginMs: 1_000, callTimeoutMs: 100, renew: false }))
+    const acquiring = track(client().acquire('k', { ttlMs: 10_000, marginMs: 1_000, callTimeoutMs: 100, renew: false }))
     await clock.advance(100)
-    const lease = asked.value()
+    const lease = acquiring.value()
+
     await clock.advance(12_000)
-    expect([lease.held, claimsOf(world, 'withdraw')]).toEqual([false, [lease.grant.claim]])
+    expect(lease.held).toBe(false)
+    expect(sentClaims(fixture, 'withdraw')).toEqual([lease.grant.claim])
+
     await clock.advance(30_000)
-    expect(await world.readHolder('k')).toBeUndefined()
+    expect(await fixture.readHolder('k')).toBeUndefined()
   })
 
-  it('a lost lease is withdrawn if a renewal has an unknown outcome', async () => {
-    const world = createClientFixture()
-    const { clock, net, client } = world
+  it('a lost lease is withdrawn at its expiry if a renewal has an unknown outcome', async () => {
+    const fixture = createClientFixture()
+    const { clock, net, client } = fixture
     const cause = new Error('locked row')
     const store: LeaseStore = { ...net, renew: async (leases) => leases.map(() => ({ is: 'unknown', cause })) }
     const lease = await client({ store }).acquire('k', { ttlMs: 10_000, marginMs: 1_000 })
+
     await clock.advance(9_999)
-    expect([lease.held, claimsOf(world, 'withdraw')]).toEqual([false, []])
+    expect(lease.held).toBe(false)
+    expect(sentClaims(fixture, 'withdraw')).toEqual([])
+
     await clock.advance(1)
-    expect(claimsOf(world, 'withdraw')).toEqual([lease.grant.claim])
+    expect(sentClaims(fixture, 'withdraw')).toEqual([lease.grant.claim])
   })
 
   it('a lost lease is withdrawn if a renewal is confirmed after the loss', async () => {
-    const world = createClientFixture({ enforcesTimeouts: false })
-    const { clock, net, client } = world
+    const fixture = createClientFixture({ enforcesTimeouts: false })
+    const { clock, net, client } = fixture
     const lease = await client().acquire('k', { ttlMs: 10_000, marginMs: 1_000, renew: false, callTimeoutMs: 500 })
     await clock.advance(8_000)
+
+    // The store applies the renewal at 8 s. The lease is lost at 9 s, and the confirmation arrives at 11 s.
     net.next('renew', { delayAfterMs: 3_000 })
     const renewal = track(lease.renew())
     await clock.advance(2_000)
     expect(renewal.error()).toMatchObject({ code: 'STORE_ERROR' })
+
     await clock.advance(1_000)
-    expect(claimsOf(world, 'withdraw')).toEqual([lease.grant.claim])
-    expect(await world.readHolder('k')).toBeUndefined()
+    expect(sentClaims(fixture, 'withdraw')).toEqual([lease.grant.claim])
+    expect(await fixture.readHolder('k')).toBeUndefined()
   })
 
-  it('a lease is withdrawn if a confirmation is the first thing to run after a long block', async () => {
-    const world = createClientFixture()
-    const { clock, net, client } = world
-    const answer = createGate()
+  it('a lease is lost and withdrawn if a blocked event loop delays a confirmation past the deadline', async () => {
+    const fixture = createClientFixture()
+    const { clock, net, client } = fixture
+    const responseGate = createGate()
     const store: LeaseStore = {
       ...net,
       renew: async (leases) => {
         const outcomes = await net.renew(leases)
-        await answer.promise
+        await responseGate.promise
         return outcomes
       },
     }
     const lease = await client({ store }).acquire('k', { ttlMs: 10_000, marginMs: 1_000, renew: false })
     const renewal = track(lease.renew())
     await clock.advance(500)
+
+    // After the block, only microtasks run, so the client sees the confirmation before any timer has fired.
     clock.block(9_000)
-    answer.open() // before any timer has fired
+    responseGate.open()
     for (let i = 0; i < 20; i++) await Promise.resolve()
     expect(renewal.error()).toMatchObject({ code: 'LEASE_LOST', reason: 'deadline' })
-    await clock.advance(500)
-    expect(claimsOf(world, 'withdraw')).toEqual([lease.grant.claim])
+
+    await clock.advance(500) // the lease's expiry
+    expect(sentClaims(fixture, 'withdraw')).toEqual([lease.grant.claim])
   })
 
   it('a lost lease without requests in flight is left to expire', async () => {
     const { clock, net, client } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 1_000, renew: false })
+
     await clock.advance(30_000)
+
     expect(lease.held).toBe(false)
     expect(net.calls.map(({ operation }) => operation)).toEqual(['acquire'])
   })
 
   it('releasing a lost lease before its expiry frees the key early', async () => {
-    const { clock, net, client, readHolder: holder } = createClientFixture()
+    const { clock, net, client, readHolder } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 10_000, marginMs: 5_000, renew: false })
     await clock.advance(5_000)
+
     expect(await lease.release()).toEqual({ is: 'lost', reason: 'deadline' })
     await clock.settle()
+
     expect(net.callsOf('withdraw')).toHaveLength(1)
-    expect(await holder('k')).toBeUndefined()
+    expect(await readHolder('k')).toBeUndefined()
   })
 })
 
-describe('a handover that is given up', () => {
+// In a handover, one acquire request releases a lease (`replaces`) and takes its key for the client's next waiter.
+describe('a handover that does not complete', () => {
   it.each(['aborted', 'closed'])(
-    'a handover that is %s withdraws both claims, and the next waiter asks again',
-    async (how) => {
-      const world = createClientFixture()
-      const { clock, net, client } = world
+    'a handover that is %s in flight withdraws both the old and the new claim',
+    async (ending) => {
+      const fixture = createClientFixture()
+      const { clock, net, client } = fixture
       const leases = client()
       const lease = await leases.acquire('k', { ttlMs: 60_000 })
       const controller = new AbortController()
-      const next = track(leases.acquire('k', { signal: controller.signal, ttlMs: 60_000 }))
-      const afterNext = track(leases.acquire('k', { ttlMs: 60_000 }))
+      const firstWaiter = track(leases.acquire('k', { signal: controller.signal, ttlMs: 60_000 }))
+      const secondWaiter = track(leases.acquire('k', { ttlMs: 60_000 }))
+
       net.next('acquire', { hang: true })
-      const released = track(lease.release())
+      const release = track(lease.release())
       await clock.settle()
-      if (how === 'aborted') controller.abort(new Error('stop'))
+      if (ending === 'aborted') controller.abort(new Error('stop'))
       else void leases.close()
       await clock.settle()
-      expect(next.state()).toBe('rejected')
-      expect(released.value()).toMatchObject({ is: 'unknown' })
-      const [, handedOver] = claimsOf(world, 'acquire')
-      expect(claimsOf(world, 'withdraw').sort()).toEqual([lease.grant.claim, handedOver].sort())
+
+      expect(firstWaiter.state()).toBe('rejected')
+      expect(release.value()).toMatchObject({ is: 'unknown' })
+      const [, handoverClaim] = sentClaims(fixture, 'acquire')
+      expect(sentClaims(fixture, 'withdraw').sort()).toEqual([lease.grant.claim, handoverClaim].sort())
+
+      // Unless the client is closed, the second waiter gets the key with an ordinary acquire.
       await clock.advance(100)
-      if (how === 'aborted') {
-        expect(afterNext.value().token).toBe(2)
+      if (ending === 'aborted') {
+        expect(secondWaiter.value().token).toBe(2)
         expect(net.callsOf('acquire').at(-1)?.request.replaces).toBeUndefined()
-        await afterNext.value().release()
-      } else expect(afterNext.state()).toBe('rejected')
-      expect(await holderInTheEnd(world)).toBeUndefined()
+        await secondWaiter.value().release()
+      } else expect(secondWaiter.state()).toBe('rejected')
+      expect(await healAndReadHolder(fixture)).toBeUndefined()
     },
   )
 
-  it('if the store refuses the new claim as ended, the handover is repeated with another', async () => {
-    const world = createClientFixture()
-    const { clock, memory, net, client } = world
+  it('if the store refuses the new claim as ended, the handover is repeated with another claim', async () => {
+    const { clock, memory, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k', { ttlMs: 60_000 })
-    const next = track(leases.acquire('k'))
-    const acquire = net.acquire
+    const waiter = track(leases.acquire('k'))
+
+    // Ends the claim of the next request, and only that one, before the request reaches the store.
+    const originalAcquire = net.acquire
     net.acquire = async (request, call) => {
-      net.acquire = acquire
-      await memory.withdraw(request.key, request.claim) // the new claim ends before its request arrives
-      return acquire(request, call)
+      net.acquire = originalAcquire
+      await memory.withdraw(request.key, request.claim)
+      return originalAcquire(request, call)
     }
     void lease.release()
     await clock.advance(5_000)
-    expect(next.value().token).toBe(2)
+
+    expect(waiter.value().token).toBe(2)
     expect(net.callsOf('acquire').at(-1)?.request.replaces).toBe(lease.grant.claim)
   })
 })
 
-describe('a withdrawal', () => {
-  const giveUp = async (world: ClientFixture, keys = ['k']) => {
-    const { clock, net, client } = world
+describe('sending withdrawals', () => {
+  /** Aborts a hanging acquire for each key, which makes the client withdraw its claim. */
+  const abandonAcquires = async (fixture: ClientFixture, keys = ['k']) => {
+    const { clock, net, client } = fixture
     net.hang('acquire')
     const controller = new AbortController()
     const leases = client()
@@ -376,60 +430,68 @@ describe('a withdrawal', () => {
   }
 
   it('a withdrawal is retried with backoff until it is confirmed, and each failure is reported', async () => {
-    const world = createClientFixture()
-    const { clock, net, eventsOfType: eventsOf } = world
+    const fixture = createClientFixture()
+    const { clock, net, eventsOfType } = fixture
     net.always('withdraw', { fail: new Error('down') })
-    await giveUp(world)
+
+    await abandonAcquires(fixture)
     await clock.advance(30_000)
-    const tries = net.callsOf('withdraw').length
-    expect(tries).toBeGreaterThan(8)
-    expect(tries).toBeLessThan(30)
-    expect(eventsOf('withdrawal-pending').map(({ attempt }) => attempt)).toEqual(
-      Array.from({ length: tries }, (_, i) => i + 1),
+    // The delay between attempts doubles from 100 ms up to 5 s.
+    const failedAttempts = net.callsOf('withdraw').length
+    expect(failedAttempts).toBeGreaterThan(8)
+    expect(failedAttempts).toBeLessThan(30)
+    expect(eventsOfType('withdrawal-pending').map(({ attempt }) => attempt)).toEqual(
+      Array.from({ length: failedAttempts }, (_, i) => i + 1),
     )
+
     net.heal()
     await clock.advance(10_000)
-    expect(net.callsOf('withdraw')).toHaveLength(tries + 1)
-    expect(await world.readHolder('k')).toBeUndefined()
+    expect(net.callsOf('withdraw')).toHaveLength(failedAttempts + 1)
+    expect(await fixture.readHolder('k')).toBeUndefined()
   })
 
-  it('a withdrawal that keeps failing is finally given up and reported', async () => {
-    const world = createClientFixture()
-    const { clock, net, eventsOfType: eventsOf } = world
+  it('a withdrawal that keeps failing is eventually given up and reported', async () => {
+    const fixture = createClientFixture()
+    const { clock, net, eventsOfType } = fixture
     net.always('withdraw', { fail: new Error('down') })
-    await giveUp(world)
+
+    await abandonAcquires(fixture)
+    await clock.advance(120_000) // the client retries for a minute
+    expect(eventsOfType('withdrawal-failed')).toMatchObject([{ key: 'k', cause: { code: 'STORE_ERROR' } }])
+
+    const failedAttempts = net.callsOf('withdraw').length
     await clock.advance(120_000)
-    expect(eventsOf('withdrawal-failed')).toMatchObject([{ key: 'k', cause: { code: 'STORE_ERROR' } }])
-    const tries = net.callsOf('withdraw').length
-    await clock.advance(120_000)
-    expect(net.callsOf('withdraw')).toHaveLength(tries)
+    expect(net.callsOf('withdraw')).toHaveLength(failedAttempts)
     expect(clock.pending).toBe(0)
   })
 
   it('an unanswered withdrawal does not keep the process alive', async () => {
-    const world = createClientFixture({ enforcesTimeouts: false })
-    const { clock, net } = world
+    const fixture = createClientFixture({ enforcesTimeouts: false })
+    const { clock, net } = fixture
     net.hang('withdraw')
-    await giveUp(world)
+
+    await abandonAcquires(fixture)
     await clock.advance(3_000) // the acquire has timed out, and the second withdrawal is in flight
+
     expect(net.callsOf('withdraw')).toHaveLength(2)
-    expect([clock.pending > 0, clock.keepsAlive]).toEqual([true, false])
+    expect(clock.pending).toBeGreaterThan(0)
+    expect(clock.keepsAlive).toBe(false)
   })
 
-  it('a thousand withdrawals are not sent at once, and do not keep the process alive', async () => {
-    const world = createClientFixture()
-    const { clock, net } = world
+  it('64 withdrawals are sent 16 at a time, and a failing one does not keep the process alive', async () => {
+    const fixture = createClientFixture()
+    const { clock, net } = fixture
     net.always('withdraw', { delayAfterMs: 100 })
-    await giveUp(
-      world,
-      Array.from({ length: 64 }, (_, i) => `k${i}`),
-    )
+    const keys = Array.from({ length: 64 }, (_, i) => `k${i}`)
+
+    await abandonAcquires(fixture, keys)
     await clock.settle()
     expect(net.callsOf('withdraw')).toHaveLength(16)
-    await clock.advance(2_001) // the abandoned calls have timed out
+    await clock.advance(2_001) // the abandoned acquires have timed out
     expect(net.callsOf('withdraw')).toHaveLength(64)
+
     net.always('withdraw', { fail: new Error('down') })
-    await giveUp(world)
+    await abandonAcquires(fixture)
     await clock.advance(2_500)
     expect(clock.pending).toBeGreaterThan(0)
     expect(clock.keepsAlive).toBe(false)

@@ -33,9 +33,9 @@ export interface CaseClient {
 
 export interface ClientCase {
   readonly title: string
-  /** The expected failure of the naive client. */
-  readonly naive: RegExp
-  run(stage: CaseFixture): Promise<void>
+  /** Matches the message with which the naive client must fail. */
+  readonly naiveFailure: RegExp
+  run(fixture: CaseFixture): Promise<void>
 }
 
 /** The fixture of a case: a store behind a faulty network, clients, and control over time. */
@@ -45,9 +45,9 @@ export interface CaseFixture {
   readonly net: FaultyStore
   /** Advances all clocks. */
   advance(ms: number): Promise<void>
-  /** The host of the clients sleeps: the store's time and the time of day go on, its monotonic clock stands still. */
+  /** Suspends the clients' host: its monotonic clock stands still, while its wall clock and the store's time go on. */
   suspendHost(ms: number): void
-  /** The outcome of a promise, which must come within so many ms. */
+  /** Advances time until the promise settles, and returns its outcome. Fails if that takes longer than `withinMs`. */
   settleWithin<T>(promise: Promise<T>, withinMs: number): Promise<Outcome<T>>
 }
 
@@ -55,25 +55,27 @@ export type Outcome<T> = { readonly value: T; readonly error?: undefined } | { r
 
 export interface TimeControl {
   advance(ms: number): Promise<void>
+  /** Moves only the wall clock. */
   stepWall(ms: number): void
 }
 
-export function createCaseFixture(make: (store: LeaseStore) => CaseClient, time: TimeControl): CaseFixture {
-  let sleptMs = 0
+export function createCaseFixture(createClient: (store: LeaseStore) => CaseClient, time: TimeControl): CaseFixture {
+  let suspendedMs = 0
   const storeClock = {
-    monoMs: () => performance.now() + sleptMs,
+    monoMs: () => performance.now() + suspendedMs,
     wallMs: () => Date.now(),
     setTimer: () => ({ cancel() {}, keepAlive() {} }),
   }
   const memory = memoryStore({ clock: storeClock })
   const net = faultyStore(memory)
+
   return {
-    client: () => make(net),
+    client: () => createClient(net),
     memory,
     net,
     advance: time.advance,
     suspendHost(ms) {
-      sleptMs += ms
+      suspendedMs += ms
       time.stepWall(ms)
     },
     async settleWithin<T>(promise: Promise<T>, withinMs: number) {
@@ -86,17 +88,18 @@ export function createCaseFixture(make: (store: LeaseStore) => CaseClient, time:
           settled = { error }
         },
       )
-      for (let passedMs = 0; settled === undefined && passedMs < withinMs; passedMs += 10) await time.advance(10)
-      return settled ?? fail(`no answer within ${withinMs} ms`)
+
+      for (let elapsedMs = 0; settled === undefined && elapsedMs < withinMs; elapsedMs += 10) await time.advance(10)
+      return settled ?? fail(`the call did not settle within ${withinMs} ms`)
     },
   }
 }
 
-/** The case has failed, and this is why. */
-export function fail(why: string): never {
-  throw new Error(why)
+/** Fails the case. The cases that the naive client must fail match this message. */
+export function fail(message: string): never {
+  throw new Error(message)
 }
 
-export function check(condition: unknown, why: string): asserts condition {
-  if (!condition) fail(why)
+export function check(condition: unknown, message: string): asserts condition {
+  if (!condition) fail(message)
 }

@@ -1,4 +1,5 @@
-// Runs the cases that fit into one process. The client passes each, and the naive client fails each.
+// Runs the known failures of lock libraries that need only one process. Holdfast must pass each case, and the naive
+// client must fail it, which shows that the case can detect the mistake.
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../src/index.js'
 import { seededRandom } from '../../../src/testing/index.js'
@@ -14,7 +15,7 @@ const time: TimeControl = {
   stepWall: (ms) => void vi.setSystemTime(Date.now() + ms),
 }
 
-describe('cases', () => {
+describe('known failures of lock libraries', () => {
   beforeEach(() => {
     vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'setInterval', 'clearInterval', 'Date', 'performance'] })
     setTimerCounter(() => vi.getTimerCount())
@@ -22,14 +23,15 @@ describe('cases', () => {
   afterEach(() => void vi.useRealTimers())
 
   let seed = 0
-  const client = (store: LeaseStore) => createLeases({ store, closeStore: false, random: seededRandom(++seed) })
-  const naive = (store: LeaseStore) => createNaive({ store, onLost: () => {} })
+  const createHoldfastClient = (store: LeaseStore) =>
+    createLeases({ store, closeStore: false, random: seededRandom(++seed) })
+  const createNaiveClient = (store: LeaseStore) => createNaive({ store, onLost: () => {} })
 
-  for (const { title, run, naive: why } of cases) {
-    it(title, () => run(createCaseFixture(client, time)))
+  for (const { title, run, naiveFailure } of cases) {
+    it(title, () => run(createCaseFixture(createHoldfastClient, time)))
 
     it(`a naive client fails: ${title}`, async () => {
-      await expect(run(createCaseFixture(naive, time))).rejects.toThrow(why)
+      await expect(run(createCaseFixture(createNaiveClient, time))).rejects.toThrow(naiveFailure)
     })
   }
 })

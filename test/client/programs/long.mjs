@@ -1,14 +1,19 @@
-// Uses durations that are too long for the platform's timers, and prints how many commands it sent in half a second.
+// Uses a TTL and a wait that are too long for `setTimeout`. After half a second, it prints whether the lease is still
+// held, and how many renewals it has sent.
 import { memoryStore } from 'holdfast/memory'
 import { faultyStore } from 'holdfast/testing'
-import { args, open, pause, say } from './client.mjs'
+import { args, createClient, pause, printLine } from './client.mjs'
 
-const ms = Number(args[0])
+const durationMs = Number(args[0])
 const store = faultyStore(memoryStore())
-const leases = await open({ store })
-const lease = await leases.acquire('k', { ttlMs: ms })
+const leases = await createClient({ store })
+
+const lease = await leases.acquire('k', { ttlMs: durationMs })
 const controller = new AbortController()
-leases.acquire('k', { waitMs: ms, signal: controller.signal }).catch((error) => say(`wait ended: ${error.message}`))
+leases
+  .acquire('k', { waitMs: durationMs, signal: controller.signal })
+  .catch((error) => printLine(`wait ended: ${error.message}`))
+
 await pause(500)
-say(`held ${lease.held}, renewals ${store.callsOf('renew').length}`)
+printLine(`held ${lease.held}, renewals ${store.callsOf('renew').length}`)
 process.exit(0)

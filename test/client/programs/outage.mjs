@@ -1,31 +1,38 @@
-// Holds a lease while the store fails, with Node's defaults and without any error listener.
+// Loses a lease to the given fault, and then acquires the key nextLease. It installs no handler for uncaught errors, so
+// an error that escapes from the client crashes the process.
 import { memoryStore } from 'holdfast/memory'
 import { faultyStore } from 'holdfast/testing'
-import { args, kind, open, pause, say } from './client.mjs'
+import { args, createClient, kind, pause, printLine } from './client.mjs'
 
 const TTL_MS = 2_000
 const [fault] = args
 const memory = memoryStore()
 const store = faultyStore(memory)
-const fail = () => {
+
+const throwingListener = () => {
   throw new Error('the listener failed')
 }
-const reject = async () => fail()
-const listener = { 'listener throws': fail, 'listener rejects': reject }[fault]
-const leases = await open({ store, ...(kind === 'naive' ? { onLost: listener } : { onEvent: listener }) })
+const rejectingListener = async () => throwingListener()
+const listener = { 'listener throws': throwingListener, 'listener rejects': rejectingListener }[fault]
+const leases = await createClient({ store, ...(kind === 'naive' ? { onLost: listener } : { onEvent: listener }) })
+
 const lease = await leases.acquire('k', { ttlMs: TTL_MS })
-lease.signal.addEventListener('abort', () => say('lost'))
+lease.signal.addEventListener('abort', () => printLine('lost'))
+
 if (fault === 'store down') store.always('any', { fail: new Error('down') })
 if (fault === 'replies lost') store.always('renew', { dropAfter: 'error' })
 if (fault === 'key deleted' || listener !== undefined) await memory.revoke('k', { force: true })
 while (!lease.signal.aborted) await pause(50)
-// Failures of the requests that are still running must not end the process either.
+// Failures of the requests that are still in flight must not crash the process either.
 await pause(TTL_MS)
+
+// The client must still be able to acquire the key and to renew it.
 store.heal()
-const again = await leases.acquire('k', { ttlMs: 600_000, renewEveryMs: 200, waitMs: 30_000 })
-const renewals = store.callsOf('renew').length
-while (store.callsOf('renew').length < renewals + 3) await pause(50)
-say(`again ${again.held}`)
-await again.release()
+const nextLease = await leases.acquire('k', { ttlMs: 600_000, renewEveryMs: 200, waitMs: 30_000 })
+const renewalsBefore = store.callsOf('renew').length
+while (store.callsOf('renew').length < renewalsBefore + 3) await pause(50)
+printLine(`again ${nextLease.held}`)
+
+await nextLease.release()
 await leases.close()
-say('end')
+printLine('end')

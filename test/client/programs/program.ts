@@ -7,10 +7,10 @@ import { fastStartEnv } from '../../runner/fast-start.js'
 export type ClientKind = 'holdfast' | 'naive'
 
 export interface Program {
-  /** Resolves with the time at which the program printed a line with this start. Rejects if it exits first. */
-  waitForLine(start: string): Promise<number>
-  /** Whether it has said so by now. */
-  hasPrinted(start: string): boolean
+  /** Resolves with the time at which the program printed a line with this prefix. Rejects if it exits first. */
+  waitForLine(prefix: string): Promise<number>
+  /** Whether the program has printed a line with this prefix so far. */
+  hasPrinted(prefix: string): boolean
   kill(signal: NodeJS.Signals): void
   readonly exited: Promise<ProgramResult>
 }
@@ -18,64 +18,70 @@ export interface Program {
 export interface ProgramResult {
   readonly code: number | null
   readonly stderr: string
-  /** What it said, without the times. */
+  /** The lines that the program printed, without their timestamps. */
   readonly lines: readonly string[]
 }
 
-/** A single program takes no longer, even on a busy machine. */
-const LONGEST_MS = 45_000
+/** Long enough for a single program, even on a busy machine. */
+const DEFAULT_TIMEOUT_MS = 45_000
 
 export const startProgram = (kind: ClientKind, name: string, ...args: string[]): Program =>
-  startProgramWithTimeout(LONGEST_MS, kind, name, ...args)
+  startProgramWithTimeout(DEFAULT_TIMEOUT_MS, kind, name, ...args)
 
-/** Kills the program if it is still running after `limitMs`. */
-export function startProgramWithTimeout(limitMs: number, kind: ClientKind, name: string, ...args: string[]): Program {
+/** Kills the program if it is still running after `timeoutMs`. */
+export function startProgramWithTimeout(timeoutMs: number, kind: ClientKind, name: string, ...args: string[]): Program {
   const path = fileURLToPath(new URL(`./${name}.mjs`, import.meta.url))
   const loader = kind === 'naive' ? ['--import', 'tsx'] : []
   const env = { ...fastStartEnv(), PATH: process.env.PATH, HOME: process.env.HOME }
   const child = spawn(process.execPath, [...loader, path, kind, ...args], { env })
-  const heard: { atMs: number; text: string }[] = []
+
+  const printedLines: { atMs: number; text: string }[] = []
   let stderr = ''
-  let rest = ''
-  let over = false
+  let partialLine = ''
+  let hasExited = false
   const listeners: (() => void)[] = []
-  const tell = () => {
+  const notifyListeners = () => {
     for (const listener of listeners.splice(0)) listener()
   }
+
   child.stdout.setEncoding('utf8').on('data', (chunk: string) => {
-    const lines = (rest + chunk).split('\n')
-    rest = lines.pop() ?? ''
+    const lines = (partialLine + chunk).split('\n')
+    partialLine = lines.pop() ?? ''
     for (const line of lines) {
       const [atMs = '', ...words] = line.split(' ')
-      heard.push({ atMs: Number(atMs), text: words.join(' ') })
+      printedLines.push({ atMs: Number(atMs), text: words.join(' ') })
     }
-    tell()
+    notifyListeners()
   })
   child.stderr.setEncoding('utf8').on('data', (chunk: string) => {
     stderr += chunk
   })
-  const limit = setTimeout(() => child.kill('SIGKILL'), limitMs)
-  const ended = new Promise<ProgramResult>((resolve) => {
+
+  const killTimer = setTimeout(() => child.kill('SIGKILL'), timeoutMs)
+  const exited = new Promise<ProgramResult>((resolve) => {
     child.once('close', (code) => {
-      clearTimeout(limit)
-      over = true
-      tell()
-      resolve({ code, stderr, lines: heard.map(({ text }) => text) })
+      clearTimeout(killTimer)
+      hasExited = true
+      notifyListeners()
+      resolve({ code, stderr, lines: printedLines.map(({ text }) => text) })
     })
   })
-  const find = (text: string) => heard.find((line) => line.text.startsWith(text))
+
+  const findLine = (prefix: string) => printedLines.find((line) => line.text.startsWith(prefix))
   return {
-    async waitForLine(text) {
+    async waitForLine(prefix) {
       for (;;) {
-        const line = find(text)
+        const line = findLine(prefix)
         if (line !== undefined) return line.atMs
-        if (over)
-          throw new Error(`it ended without saying "${text}": ${heard.map((one) => one.text).join(', ')} ${stderr}`)
+        if (hasExited) {
+          const output = printedLines.map(({ text }) => text).join(', ')
+          throw new Error(`the program exited without printing "${prefix}": ${output} ${stderr}`)
+        }
         await new Promise<void>((resolve) => listeners.push(resolve))
       }
     },
-    hasPrinted: (text) => find(text) !== undefined,
+    hasPrinted: (prefix) => findLine(prefix) !== undefined,
     kill: (signal) => void child.kill(signal),
-    exited: ended,
+    exited,
   }
 }

@@ -3,42 +3,44 @@
 import { createLeases, LeaseLostError } from 'holdfast'
 import { postgresFence } from 'holdfast/postgres'
 import pg from 'pg'
-import { args, say } from './client.mjs'
+import { args, printLine } from './client.mjs'
 import { connect } from './stores.mjs'
 
-const [url, bankUrl, table, count, ending] = args
+const [url, bankUrl, table, transferCount, ending] = args
 const { store, end } = await connect(url)
-const times = { ttlMs: 3_000, callTimeoutMs: 1_000, waitMs: 40_000 }
+const timing = { ttlMs: 3_000, callTimeoutMs: 1_000, waitMs: 40_000 }
 // Without a listener, a lease that is lost in a stall would print a warning.
-const leases = createLeases({ store, prefix: `${table}/`, ...times, onEvent() {} })
+const leases = createLeases({ store, prefix: `${table}/`, ...timing, onEvent() {} })
 const bank = new pg.Pool({ connectionString: bankUrl, max: 1 })
 const fence = postgresFence()
-const below = (bound) => Math.floor(Math.random() * bound)
+const randomBelow = (bound) => Math.floor(Math.random() * bound)
 
 async function transfer(grants, from, to, crashes) {
   await fence.transaction(bank, grants) // From here on, an earlier holder cannot write.
   const { rows } = await bank.query(`select balance from ${table} order by id`)
+
   const update = `update ${table} set balance = $2 where id = $1`
   await fence.transaction(bank, grants, async (tx) => {
     await tx.query(update, [from, rows[from].balance - 1])
     if (crashes) process.kill(process.pid, 'SIGKILL')
     await tx.query(update, [to, rows[to].balance + 1])
   })
-  say(`${from} ${to}`)
+  printLine(`${from} ${to}`)
 }
 
-for (let left = Number(count); left > 0; ) {
-  const from = below(10)
-  const to = (from + 1 + below(9)) % 10
+for (let transfersLeft = Number(transferCount); transfersLeft > 0; ) {
+  const from = randomBelow(10)
+  const to = (from + 1 + randomBelow(9)) % 10 // any other account
   try {
     await leases.hold([`account:${from}`, `account:${to}`], async ({ grants }) => {
-      await transfer(grants, from, to, ending === 'crash' && left === 1)
-      left--
+      await transfer(grants, from, to, ending === 'crash' && transfersLeft === 1)
+      transfersLeft--
     })
   } catch (error) {
     // A stalled process can lose a lease. A timeout, or a stale token under valid leases, fails the test.
     if (!(error instanceof LeaseLostError)) throw error
   }
 }
+
 await leases.close()
 await Promise.all([end(), bank.end()])

@@ -1,30 +1,35 @@
-// Works under a lease until SIGTERM. The work then ends at once, slowly, or never.
+// Works under a lease until SIGTERM, and then closes the client. Depending on `stopMode`, the work finishes immediately
+// (`idle`), after a delay (`slow`), or not within the test (`never`).
 
 import { sqliteStore } from 'holdfast/sqlite'
 import Database from 'libsql'
-import { args, open, pause, say } from './client.mjs'
+import { args, createClient, pause, printLine } from './client.mjs'
 
-const [path, how, ttlMs] = args
-const leases = await open({ store: sqliteStore({ path, Database }) })
+const [path, stopMode, ttlMs] = args
+const leases = await createClient({ store: sqliteStore({ path, Database }) })
+
 process.once('SIGTERM', () => {
-  say('asked to stop')
-  leases.close({ drainMs: how === 'never' ? 1_000 : 30_000 }).then(
-    () => say('closed'),
-    (error) => say(`not closed: ${error.code} ${error.keys}`),
+  printLine('asked to stop')
+  leases.close({ drainMs: stopMode === 'never' ? 1_000 : 30_000 }).then(
+    () => printLine('closed'),
+    (error) => printLine(`not closed: ${error.code} ${error.keys}`),
   )
 })
+
 const work = async ({ signal }) => {
-  say('working')
-  const alive = setInterval(() => {}, 1_000)
+  printLine('working')
+  const keepAliveTimer = setInterval(() => {}, 1_000)
   await new Promise((resolve) => {
     signal.addEventListener('abort', resolve)
     process.once('SIGTERM', resolve) // for the naive client, which aborts no signal
   })
-  if (how === 'slow') await pause(400)
-  if (how === 'never') await pause(60_000)
-  clearInterval(alive)
-  say('work ended')
+
+  if (stopMode === 'slow') await pause(400)
+  if (stopMode === 'never') await pause(60_000)
+  clearInterval(keepAliveTimer)
+  printLine('work ended')
 }
+
 await leases
   .hold('job', { ttlMs: Number(ttlMs), renewEveryMs: 100 }, work)
-  .catch((error) => say(`hold: ${error.code ?? error.message}`))
+  .catch((error) => printLine(`hold: ${error.code ?? error.message}`))
