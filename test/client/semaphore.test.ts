@@ -164,7 +164,7 @@ it('minHoldMs keeps only its own permit locked, not the whole semaphore', async 
   expect(await getsPermit()).toBe(true)
 })
 
-it('a store without semaphores rejects limit 2 but accepts limit 1, which is left out of request and grant', async () => {
+it('a store without semaphores rejects limit 2, and limit 1 is left out of the request and the grant', async () => {
   const { client, memory } = createClientFixture()
   const requests: AcquireRequest[] = []
   const acquire = (request: AcquireRequest) => memory.acquire(request).finally(() => requests.push(request))

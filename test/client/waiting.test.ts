@@ -189,7 +189,7 @@ describe('a wait', () => {
     expect(waiter.value().held).toBe(true)
   })
 
-  it('a wait that times out reports its last attempt: STORE_ERROR for an outage, LEASE_HELD for a refusal', async () => {
+  it('a wait that times out fails with STORE_ERROR or LEASE_HELD, depending on its last attempt', async () => {
     for (const lastResult of ['outage', 'held']) {
       const { clock, memory, net, client } = createClientFixture()
       await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 600_000 })

@@ -23,7 +23,7 @@ it('short outages, and the expiry of a lease with renew: false, print no warning
   expect(warnings).toEqual([])
 })
 
-it('a long outage prints one warning for the store and one for the lost lease, with the key and all causes', async () => {
+it('a long outage prints one warning each for the store and the lost lease, with the key and all causes', async () => {
   const warnings = captureWarnings()
   const { client, clock, net } = createClientFixture()
   await clock.advanceUntil(client(WITHOUT_LISTENER).acquire('report'))

@@ -71,7 +71,7 @@ export const renewalCases: ClientCase[] = [
   ...[1, 2].flatMap((failureCount) =>
     (['error', 'timeout', 'lost reply'] as const).map(
       (failure): ClientCase => ({
-        title: `after ${failureCount} failed renewal(s) in a row (${failure}), the lease is held and its signal is not aborted`,
+        title: `after ${failureCount} failed renewal(s) in a row (${failure}), the lease is held and not aborted`,
         naiveFailure: failure === 'lost reply' ? /in flight forever/ : /the lease was lost in a brief failure/,
         async run({ client, net, advance }) {
           const lease = await client().acquire('k', { ttlMs: 3_000 })
