@@ -7,7 +7,7 @@
 import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
-import { getTimeoutReason } from '../../../core/store-call.js'
+import { blameConnection, getTimeoutReason } from '../../../core/store-call.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
 
 export type NodeReply<T> =
@@ -177,7 +177,8 @@ export class QuorumNode {
       this.#requireIdCheck(idChecksAtStart)
       const reason = getTimeoutReason(wasSent ? call : this.#latestIdCheckCall)
       const advice = `check that server, or raise nodeTimeoutMs${reason === undefined ? '' : `; ${reason}`}`
-      const message = `${this.label} did not respond to ${label} within ${Math.round(waitedMs)} ms (${advice})`
+      const symptom = `${this.label} did not respond to ${label} within ${Math.round(waitedMs)} ms`
+      const message = blameConnection(reason, symptom) ?? `${symptom} (${advice})`
       listener.onReply({ is: 'failed', error: new StoreError(message, { outcome: wasSent ? 'unknown' : 'none' }) })
       this.#decrementInFlight()
     }
