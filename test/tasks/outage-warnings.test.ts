@@ -18,6 +18,7 @@ beforeEach(() => {
 
 const linesWith = (text: string): string[] => printed.filter((line) => line.includes(text))
 
+/** The text below the first warning that contains `text`. */
 function detailOf(text: string): string | undefined {
   const [, options] = vi.mocked(process.emitWarning).mock.calls[printed.findIndex((line) => line.includes(text))] ?? []
   return (options as { detail?: string }).detail
@@ -45,8 +46,10 @@ it.each([
   ['a permanent', DENIED],
 ])('%s store error has no stack, and does not hide the failed run that follows it', async (_, fault) => {
   node.network.always('any', fault)
+  // Due 10 s after the clock's start, when the store works again.
   node.leases.schedule('invoice', '10 0 0 * * *', () => Promise.reject(new Error('no address')))
   await cluster.advance(2_000)
+
   node.network.heal()
   await cluster.advance(10_000)
 
@@ -58,6 +61,7 @@ it.each([
 it('a store error that the work itself throws keeps its stack', async () => {
   node.leases.elect('mailer', () => Promise.reject(DOWN.fail))
   await cluster.advance(100)
+
   expect(detailOf('the work for "mailer" failed')).toBe(DOWN.fail.stack)
 })
 
@@ -74,6 +78,7 @@ it('no count of permanent errors follows the recovery', async () => {
   node.network.always('any', DENIED)
   node.leases.elect('mailer', untilAborted)
   await cluster.advanceUntil(() => linesWith('STORE_FAILING').length > 0)
+
   node.network.heal()
   await cluster.advance(120_000)
 
@@ -84,6 +89,7 @@ it('no count of permanent errors follows the recovery', async () => {
 it('work that is overdue while the store hangs is not blamed for ignoring its signal', async () => {
   node.leases.elect('mailer', () => new Promise(() => {}))
   await cluster.advance(100)
+
   node.network.hang()
   await cluster.advanceUntil(() => linesWith('WORK_OVERDUE').length > 0)
 
@@ -95,8 +101,9 @@ it('work that is overdue while the store hangs is not blamed for ignoring its si
 it('work that is overdue while the store works is told to return when its signal aborts', async () => {
   const task = node.leases.elect('mailer', () => new Promise(() => {}))
   await cluster.advance(100)
+
   void task.stop().catch(() => {})
-  await cluster.advance(11_000)
+  await cluster.advance(11_000) // past the default drainMs
 
   expect(printed).toEqual([expect.stringMatching(/OVERDUE: the work for "mailer" .*\. Make it return when its signal/)])
 })
@@ -110,9 +117,25 @@ it.each([
     throw wrap(new StaleTokenError('orders#0', 7, 9))
   })
   await cluster.advance(30_000)
+
   await cluster.advanceUntilSettled(orders.stop())
 
   expect(printed).toEqual([
     expect.stringMatching(/has admitted token 9\. This is expected if another process has taken over\.$/),
   ])
+})
+
+it('an election restarts its work after an error whose `cause` getter throws', async () => {
+  const error = Object.defineProperty(new Error('no address'), 'cause', {
+    get() {
+      throw new Error('unreadable cause')
+    },
+  })
+  const work = vi.fn(() => Promise.reject(error))
+
+  node.leases.elect('mailer', work)
+  await cluster.advance(30_000)
+
+  expect(work.mock.calls.length).toBeGreaterThan(1)
+  expect(printed[0]).toContain('the work for "mailer" failed: no address')
 })
