@@ -2,6 +2,9 @@
 //
 // One successful call does not prove that, so the notice waits until no call has failed for a while. It only observes
 // the calls of its owner, and makes none of its own.
+//
+// Clients whose stores have the same label share their warnings, although they may use different servers. So they also
+// share one notice, which waits for all of them.
 
 import type { Clock, Timer } from './clock.js'
 import { describeDuration } from './durations.js'
@@ -11,13 +14,29 @@ import { printOutageEnd, type Warning, WINDOW_MS } from './warnings.js'
 /** Requests that were lost in an outage time out after the server is back, by default within this time. */
 const STABLE_MS = 20_000
 
-/** By clock and store label. Clients that share their warnings' throttle also share this limit of one line a minute. */
-const printTimesByClock = new WeakMap<Clock, Map<string, number>>()
+/** Shared by the clients with one clock and store label. It outlives them, so it must not refer to them. */
+interface SharedState {
+  printedAtMs: number
+  failedAtMs: number
+  /** For each client that has failed recently, the time until which it delays the notice. */
+  readonly delays: Map<symbol, number>
+}
+
+const statesByClock = new WeakMap<Clock, Map<string, SharedState>>()
+
+function getSharedState(clock: Clock, storeLabel: string): SharedState {
+  const statesByLabel = getOrInsert(statesByClock, clock, () => new Map())
+  const never = Number.NEGATIVE_INFINITY
+  return getOrInsert(statesByLabel, storeLabel, () => ({ printedAtMs: never, failedAtMs: never, delays: new Map() }))
+}
 
 export class RecoveryNotice {
   readonly #clock: Clock
   readonly #storeLabel: string
   readonly #isClosed: () => boolean
+  readonly #shared: SharedState
+  readonly #id = Symbol()
+  #isFailing = false
   #isOwed = false
   #needsWrite = false
   #failedAtMs = Number.NEGATIVE_INFINITY
@@ -29,6 +48,7 @@ export class RecoveryNotice {
     this.#clock = clock
     this.#storeLabel = storeLabel
     this.#isClosed = isClosed
+    this.#shared = getSharedState(clock, storeLabel)
   }
 
   /** Marks a warning that the notice will follow, unless an event listener takes the warning's place. */
@@ -56,14 +76,33 @@ export class RecoveryNotice {
     this.#needsWrite ||= isWrite
     this.#failedAtMs = this.#clock.monoMs()
     this.#lastRetryAtMs = Math.max(this.#lastRetryAtMs, this.#failedAtMs + retryInMs)
+    this.#isFailing = true
+    this.#shared.failedAtMs = this.#failedAtMs
+    // An idle or closed client never succeeds, so its delay is limited. By then its count of repeats has been printed.
+    this.#delayNoticeUntil(this.#lastRetryAtMs + WINDOW_MS)
   }
 
   /** After a write has failed, only a write counts, because a read-only server still answers reads. */
   succeeded(isWrite = false): void {
     if (isWrite) this.#needsWrite = false
-    if (!this.#isOwed || this.#needsWrite || this.#timer !== undefined) return
+    if (this.#needsWrite) return
 
-    this.#printAt(Math.max(this.#clock.monoMs(), this.#lastRetryAtMs) + STABLE_MS)
+    if (this.#isFailing) this.#delayNoticeUntil(this.#stableAtMs())
+    this.#isFailing = false
+    if (this.#isOwed && this.#timer === undefined) this.#printAt(this.#stableAtMs())
+  }
+
+  #stableAtMs(): number {
+    return Math.max(this.#clock.monoMs(), this.#lastRetryAtMs) + STABLE_MS
+  }
+
+  #delayNoticeUntil(untilMs: number): void {
+    const { delays } = this.#shared
+    if (!delays.has(this.#id)) {
+      const nowMs = this.#clock.monoMs()
+      for (const [id, endsAtMs] of delays) if (endsAtMs <= nowMs) delays.delete(id)
+    }
+    delays.set(this.#id, untilMs)
   }
 
   #printAt(atMs: number): void {
@@ -78,19 +117,20 @@ export class RecoveryNotice {
 
   #print(): void {
     const nowMs = this.#clock.monoMs()
-    const printTimes = getOrInsert(printTimesByClock, this.#clock, () => new Map())
-    const printedAtMs = printTimes.get(this.#storeLabel) ?? Number.NEGATIVE_INFINITY
+    const { printedAtMs, failedAtMs, delays } = this.#shared
+    let dueAtMs = printedAtMs + WINDOW_MS
+    for (const untilMs of delays.values()) dueAtMs = Math.max(dueAtMs, untilMs)
 
     const hasOtherClientPrinted = printedAtMs > this.#failedAtMs
     if (this.#isClosed() || hasOtherClientPrinted) this.cancel()
-    else if (nowMs < printedAtMs + WINDOW_MS) this.#printAt(printedAtMs + WINDOW_MS)
+    else if (nowMs < dueAtMs) this.#printAt(dueAtMs)
     else {
       this.cancel()
-      printTimes.set(this.#storeLabel, nowMs)
+      this.#shared.printedAtMs = nowMs
       printOutageEnd(this.#clock, this.#storeLabel, {
         code: 'HOLDFAST_STORE_RECOVERED',
         summary: `${this.#storeLabel} works again`,
-        nextStep: `The last failed call was ${describeDuration(nowMs - this.#failedAtMs)} ago`,
+        nextStep: `The last failed call was ${describeDuration(nowMs - failedAtMs)} ago`,
       })
     }
   }

@@ -1,202 +1,277 @@
 // When a lease client prints that its store works again, in virtual time.
+import { setImmediate } from 'node:timers/promises'
+import { setFlagsFromString } from 'node:v8'
+import { runInNewContext } from 'node:vm'
 import { beforeEach, expect, it, vi } from 'vitest'
-import { type ClientOptions, type LeaseClient, type LeaseStore, StoreError } from '../../src/index.js'
+import { type ClientOptions, createLeases, type LeaseClient, type LeaseStore, StoreError } from '../../src/index.js'
 import { type ClientFixture, createClientFixture } from '../client/fixture.js'
 import { captureWarnings } from './capture-warnings.js'
 
+setFlagsFromString('--expose-gc')
+const gc: () => void = runInNewContext('gc')
+
 const DOWN = { fail: new StoreError('connection refused', { outcome: 'none' }) }
 
-let world: ClientFixture
+let fixture: ClientFixture
 let printed: string[]
 beforeEach(() => {
-  world = createClientFixture()
+  fixture = createClientFixture()
   printed = captureWarnings()
 })
 
-const open = (options: Partial<ClientOptions> = {}): LeaseClient => world.client({ keepWarnings: true, ...options })
+const openClient = (options: Partial<ClientOptions> = {}): LeaseClient =>
+  fixture.client({ keepWarnings: true, ...options })
 const printedCodes = (): string[] => printed.map((line) => line.replace(/^HOLDFAST_(\w+):.*/s, '$1'))
 const recoveries = (): string[] => printed.filter((line) => line.startsWith('HOLDFAST_STORE_RECOVERED'))
 
 /** Tries to take a lock with each client, once a second. */
-async function useFor(seconds: number, ...clients: LeaseClient[]): Promise<void> {
+async function lockEachSecond(seconds: number, ...clients: LeaseClient[]): Promise<void> {
   for (let second = 0; second < seconds; second++) {
     for (const [i, leases] of clients.entries()) leases.tryHold(`order:${i}`, () => {}).catch(() => {})
-    await world.clock.advance(1_000)
+    await fixture.clock.advance(1_000)
   }
 }
 
 /** Only acquires fail, so that no background withdrawal is left to fail or succeed later. */
-async function outageFor(seconds: number, ...clients: LeaseClient[]): Promise<void> {
-  world.net.always('acquire', DOWN)
-  await useFor(seconds, ...clients)
-  world.net.heal()
+async function failEachSecond(seconds: number, ...clients: LeaseClient[]): Promise<void> {
+  fixture.net.always('acquire', DOWN)
+  await lockEachSecond(seconds, ...clients)
+  fixture.net.heal()
 }
 
 it('the recovery is printed once, 20 seconds after the first successful call', async () => {
-  const leases = open()
-  await outageFor(7, leases)
+  const leases = openClient()
+  await failEachSecond(7, leases)
 
-  await useFor(19, leases)
+  await lockEachSecond(19, leases)
   expect(printedCodes()).toEqual(['STORE_FAILING'])
 
-  await useFor(1, leases)
+  await lockEachSecond(1, leases)
   expect(recoveries()).toEqual([
     'HOLDFAST_STORE_RECOVERED: the memory store works again. The last failed call was 21 s ago.',
   ])
 
-  await useFor(200, leases)
+  await lockEachSecond(200, leases)
   expect(recoveries()).toHaveLength(1)
 })
 
 it('an outage that is too short for a warning prints no recovery', async () => {
-  const leases = open()
-  await outageFor(3, leases)
-  await useFor(100, leases)
+  const leases = openClient()
+
+  await failEachSecond(3, leases)
+  await lockEachSecond(100, leases)
+
   expect(printed).toEqual([])
 })
 
 it('a client whose listener replaces the warnings prints no recovery', async () => {
-  const leases = open({ keepWarnings: false })
-  await outageFor(7, leases)
-  await useFor(100, leases)
+  const leases = openClient({ keepWarnings: false })
 
-  expect(world.eventsOfType('store-failing')).toHaveLength(1)
+  await failEachSecond(7, leases)
+  await lockEachSecond(100, leases)
+
+  expect(fixture.eventsOfType('store-failing')).toHaveLength(1)
   expect(printed).toEqual([])
 })
 
 it('the recovery cancels the pending count of repeats', async () => {
-  const leases = open()
-  await outageFor(20, leases)
-  await useFor(100, leases)
+  const leases = openClient()
 
-  expect(world.eventsOfType('store-failing').length).toBeGreaterThan(1)
+  await failEachSecond(20, leases)
+  await lockEachSecond(100, leases)
+
+  expect(fixture.eventsOfType('store-failing').length).toBeGreaterThan(1)
   expect(printedCodes()).toEqual(['STORE_FAILING', 'STORE_RECOVERED'])
 })
 
 it('the recovery leaves the pending count of another store', async () => {
-  const [leases, other] = [open(), open({ store: { ...world.net, name: 'other' } })]
-  await outageFor(20, leases, other)
-  await useFor(100, leases)
+  const leases = openClient()
+  const other = openClient({ store: { ...fixture.net, name: 'other' } })
+
+  await failEachSecond(20, leases, other)
+  await lockEachSecond(100, leases)
 
   expect(printed.at(-1)).toMatch(/more times in the last minute.*the other store has been failing/)
 })
 
 it('a relapse is printed immediately, but its recovery only a minute after the previous one', async () => {
-  const leases = open()
-  await outageFor(7, leases)
-  await useFor(20, leases)
+  const leases = openClient()
+  await failEachSecond(7, leases)
+  await lockEachSecond(20, leases)
 
-  await outageFor(7, leases)
+  await failEachSecond(7, leases)
   expect(printedCodes()).toEqual(['STORE_FAILING', 'STORE_RECOVERED', 'STORE_FAILING'])
 
-  await useFor(52, leases)
+  // The second outage took 7 s, so this ends 59 s after the first recovery.
+  await lockEachSecond(52, leases)
   expect(recoveries()).toHaveLength(1)
-  await useFor(1, leases)
+
+  await lockEachSecond(1, leases)
   expect(recoveries()).toHaveLength(2)
 })
 
 it('two clients of one store print one recovery', async () => {
-  const clients = [open(), open()]
-  await outageFor(7, ...clients)
-  await useFor(200, ...clients)
+  const clients = [openClient(), openClient()]
+
+  await failEachSecond(7, ...clients)
+  await lockEachSecond(200, ...clients)
+
   expect(printedCodes()).toEqual(['STORE_FAILING', 'STORE_RECOVERED'])
 })
 
 it('a client that has begun to close prints no recovery', async () => {
-  const leases = open()
-  await outageFor(7, leases)
-  await useFor(19, leases)
+  const leases = openClient()
+  await failEachSecond(7, leases)
+  await lockEachSecond(19, leases)
 
-  await world.clock.advanceUntil(leases.close())
-  await world.clock.advance(100_000)
+  await fixture.clock.advanceUntil(leases.close())
+  await fixture.clock.advance(100_000)
 
   expect(printedCodes()).toEqual(['STORE_FAILING'])
 })
 
 it('the wait for the recovery does not keep the process alive', async () => {
-  const leases = open()
-  await outageFor(7, leases)
-  const setTimer = world.clock.setTimer.bind(world.clock)
+  const leases = openClient()
+  await failEachSecond(7, leases)
+
+  // Intercepts the timer of the 20-second wait.
+  const setTimer = fixture.clock.setTimer.bind(fixture.clock)
   const keepAlive = vi.fn()
-  vi.spyOn(world.clock, 'setTimer').mockImplementation((delayMs, fire) =>
+  vi.spyOn(fixture.clock, 'setTimer').mockImplementation((delayMs, fire) =>
     delayMs === 20_000 ? { cancel() {}, keepAlive } : setTimer(delayMs, fire),
   )
 
-  await useFor(1, leases)
+  await lockEachSecond(1, leases)
 
   expect(keepAlive.mock.calls).toEqual([[false]])
 })
 
 it('an idle client prints the recovery only after its next call, with the age of the last failure', async () => {
-  const leases = open()
-  await outageFor(7, leases)
-  await world.clock.advance(3_600_000)
+  const leases = openClient()
+  await failEachSecond(7, leases)
+  await fixture.clock.advance(3_600_000)
   expect(recoveries()).toEqual([])
 
-  await useFor(1, leases)
-  await world.clock.advance(20_000)
+  await lockEachSecond(1, leases)
+  await fixture.clock.advance(20_000)
 
   expect(recoveries()).toEqual([expect.stringMatching(/The last failed call was 60 min ago/)])
 })
 
 it('a lost request that times out after the server is back postpones the recovery', async () => {
-  const leases = open()
-  await outageFor(7, leases)
-  world.net.next('inspect', { dropBefore: true })
+  const leases = openClient()
+  await failEachSecond(7, leases)
+  fixture.net.next('inspect', { dropBefore: true })
   const lostRequest = leases.inspect('report').catch((error: unknown) => error)
-  await useFor(1, leases)
+  await lockEachSecond(1, leases)
 
-  expect(await world.clock.advanceUntil(lostRequest)).toBeInstanceOf(StoreError)
-  await useFor(19, leases)
+  expect(await fixture.clock.advanceUntil(lostRequest)).toBeInstanceOf(StoreError)
+  await lockEachSecond(19, leases)
   expect(recoveries()).toEqual([])
 
-  await useFor(1, leases)
+  await lockEachSecond(1, leases)
   expect(recoveries()).toHaveLength(1)
 })
 
 it('a batch that confirms none of its renewals counts as a failed write', async () => {
   const renew: LeaseStore['renew'] = async (batch) => batch.map(() => ({ is: 'unknown', cause: DOWN.fail }))
-  const leases = open({ store: { ...world.net, renew } })
-  await world.clock.advanceUntil(leases.acquire('export'))
-  await outageFor(7, leases)
+  const leases = openClient({ store: { ...fixture.net, renew } })
+  await fixture.clock.advanceUntil(leases.acquire('export'))
+  await failEachSecond(7, leases)
 
-  await world.clock.advance(40_000)
-  await world.clock.advanceUntil(leases.inspect('export'))
-  await world.clock.advance(100_000)
+  await fixture.clock.advance(40_000) // until the lease is lost
+  await fixture.clock.advanceUntil(leases.inspect('export'))
+  await fixture.clock.advance(100_000)
 
   expect(printedCodes()).toEqual(['STORE_FAILING', 'LEASE_LOST'])
 })
 
 it('after writes have failed, an inspection that a read-only server answers is no recovery', async () => {
-  const leases = open()
-  await outageFor(7, leases)
+  const leases = openClient()
+  await failEachSecond(7, leases)
 
-  await world.clock.advanceUntil(leases.inspect('report'))
-  await world.clock.advance(100_000)
+  await fixture.clock.advanceUntil(leases.inspect('report'))
+  await fixture.clock.advance(100_000)
 
   expect(recoveries()).toEqual([])
 })
 
 it('after only inspections have failed, a successful inspection is a recovery', async () => {
-  world.net.next('inspect', DOWN)
-  open().schedule('report', '0 3 1 6 *', () => {})
-  await world.clock.advance(1_000)
+  fixture.net.next('inspect', DOWN)
+  openClient().schedule('report', '0 3 1 6 *', () => {})
+  await fixture.clock.advance(1_000)
   expect(printed).toEqual([expect.stringContaining('could not coordinate')])
-  world.net.always('acquire', { hang: true })
 
-  await world.clock.advance(21_000)
+  // Keeps any write from succeeding, so that only the repeated inspection can end the outage.
+  fixture.net.always('acquire', { hang: true })
+  await fixture.clock.advance(21_000)
 
   expect(recoveries()).toHaveLength(1)
 })
 
 it('while the job on a failed shard backs off, calls to other shards are no recovery', async () => {
   const inspect: LeaseStore['inspect'] = (key, call) =>
-    key.startsWith('report') ? Promise.reject(DOWN.fail) : world.net.inspect(key, call)
-  const leases = open({ store: { ...world.net, inspect } })
+    key.startsWith('report') ? Promise.reject(DOWN.fail) : fixture.net.inspect(key, call)
+  const leases = openClient({ store: { ...fixture.net, inspect } })
   leases.schedule('report', '0 3 1 6 *', () => {})
 
-  await useFor(300, leases)
+  await lockEachSecond(300, leases)
 
   expect(printed[0]).toContain('could not coordinate')
   expect(recoveries()).toEqual([])
+})
+
+/** A second server whose store has the same name as the fixture's. It rejects acquires while `isDown` is set. */
+function openClientOfSecondServer() {
+  const server = { isDown: true }
+  const acquire: LeaseStore['acquire'] = (...args) =>
+    server.isDown ? Promise.reject(DOWN.fail) : fixture.net.acquire(...args)
+  return { server, leases: openClient({ store: { ...fixture.net, acquire } }) }
+}
+
+it('of two stores with one name, the recovery waits for both, and the repeats are counted until then', async () => {
+  const first = openClient()
+  const second = openClientOfSecondServer()
+  await failEachSecond(7, first, second.leases)
+
+  await lockEachSecond(130, first, second.leases)
+  expect(printedCodes()).toEqual(['STORE_FAILING', 'STORE_FAILING', 'STORE_FAILING'])
+
+  second.server.isDown = false
+  await lockEachSecond(19, first, second.leases)
+  expect(recoveries()).toEqual([])
+
+  await lockEachSecond(1, first, second.leases)
+  expect(recoveries()).toEqual([expect.stringContaining('The last failed call was 21 s ago')])
+})
+
+it('a client that makes no call after its failure delays the recovery by a minute, and its count is printed', async () => {
+  const busy = openClient()
+  const idle = openClientOfSecondServer().leases
+  await failEachSecond(7, busy, idle)
+  await lockEachSecond(10, busy, idle)
+
+  await lockEachSecond(58, busy)
+  expect(printedCodes()).toEqual(['STORE_FAILING', 'STORE_FAILING'])
+
+  await lockEachSecond(1, busy)
+  expect(recoveries()).toEqual([expect.stringContaining('The last failed call was 60 s ago')])
+})
+
+it('a client that has warned of an outage and then closed does not keep its store in memory', async () => {
+  const warnAndClose = async (): Promise<WeakRef<LeaseStore>> => {
+    const store = { ...fixture.net }
+    const leases = createLeases({ store, clock: fixture.clock })
+    await failEachSecond(7, leases)
+    await fixture.clock.advanceUntil(leases.close())
+    return new WeakRef(store)
+  }
+  const storeRef = await warnAndClose()
+  await fixture.clock.advance(300_000)
+
+  await setImmediate() // A WeakRef keeps its target alive until the current task ends.
+  gc()
+
+  expect(printedCodes()).toEqual(['STORE_FAILING'])
+  expect(storeRef.deref()).toBeUndefined()
 })
