@@ -1,14 +1,9 @@
 // When a lease client prints that its store works again, in virtual time.
-import { setImmediate } from 'node:timers/promises'
-import { setFlagsFromString } from 'node:v8'
-import { runInNewContext } from 'node:vm'
 import { beforeEach, expect, it, vi } from 'vitest'
 import { type ClientOptions, createLeases, type LeaseClient, type LeaseStore, StoreError } from '../../src/index.js'
 import { type ClientFixture, createClientFixture } from '../client/fixture.js'
+import { collectGarbage } from '../http/garbage.js'
 import { captureWarnings } from './capture-warnings.js'
-
-setFlagsFromString('--expose-gc')
-const gc: () => void = runInNewContext('gc')
 
 const DOWN = { fail: new StoreError('connection refused', { outcome: 'none' }) }
 
@@ -269,9 +264,9 @@ it('a client that has warned of an outage and then closed does not keep its stor
   const storeRef = await warnAndClose()
   await fixture.clock.advance(300_000)
 
-  await setImmediate() // A WeakRef keeps its target alive until the current task ends.
-  gc()
+  await collectGarbage()
 
   expect(printedCodes()).toEqual(['STORE_FAILING'])
-  expect(storeRef.deref()).toBeUndefined()
+  // Compared as a boolean, because printing the store would call its `inspect`.
+  expect(storeRef.deref() === undefined).toBe(true)
 })
