@@ -1,27 +1,36 @@
-// The results of acquire, tryAcquire, hold and tryHold. A failed release never hides the work's outcome (G10, G13).
+// The results and errors of acquire, tryAcquire, release, hold and tryHold. A failed release never hides the work's
+// outcome (G10), and a StoreError tells whether the store may have applied the request (G13).
 import { describe, expect, it } from 'vitest'
 import { LeaseHeldError, LeaseLostError, type LeaseStore, type Released, StoreError } from '../../src/index.js'
-import { createClientFixture, createGate, track, watchSignal } from './fixture.js'
+import { CLOCK_START_MS, createClientFixture, createGate, track, watchSignal } from './fixture.js'
 
 describe('acquire and tryAcquire', () => {
   it('a lease has its key without the prefix, a grant with the prefix, and a higher token than the last holder', async () => {
     const { client } = createClientFixture()
     const leases = client({ prefix: 'billing/', holder: 'me' })
+
     const lease = await leases.acquire('invoice:42')
+    // remainingMs is the default TTL of 30 s minus the margin of 3 s.
     expect(lease).toMatchObject({ key: 'invoice:42', token: 1, held: true, remainingMs: 27_000 })
     expect(lease.grant).toEqual({ key: 'billing/invoice:42', token: 1, claim: expect.any(String), holder: 'me' })
     expect(JSON.parse(JSON.stringify(lease.grant))).toEqual(lease.grant)
+
     expect(await lease.release()).toEqual({ is: 'released' })
-    expect([lease.held, lease.remainingMs, lease.signal.aborted]).toEqual([false, 0, true])
+    expect(lease.held).toBe(false)
+    expect(lease.remainingMs).toBe(0)
+    expect(lease.signal.aborted).toBe(true)
     expect(lease.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'released' })
+
     expect((await leases.acquire('invoice:42')).token).toBe(2)
   })
 
   it('every acquisition has a new claim', async () => {
     const { net, client } = createClientFixture()
     const leases = client()
+
     for (let i = 0; i < 3; i++) await (await leases.acquire('k')).release()
     await leases.acquire('other')
+
     const claims = net.callsOf('acquire').map(({ request }) => request.claim)
     expect(new Set(claims).size).toBe(4)
   })
@@ -29,94 +38,119 @@ describe('acquire and tryAcquire', () => {
   it('tryAcquire returns null after one attempt if another process holds the key', async () => {
     const { clock, net, client } = createClientFixture()
     await client().acquire('k')
+
     expect(await client().tryAcquire('k')).toBeNull()
-    expect(net.callsOf('acquire')).toHaveLength(2)
-    expect(clock.monoMs()).toBe(1_000)
+    expect(net.callsOf('acquire')).toHaveLength(2) // one from each client
+    expect(clock.monoMs()).toBe(CLOCK_START_MS)
   })
 
-  it('acquire rejects with the holder, its remaining time and the time waited', async () => {
+  it('after waitMs, acquire rejects with the holder, its remaining time and the time waited', async () => {
     const { clock, client } = createClientFixture()
     await client({ holder: 'worker-7' }).acquire('k', { ttlMs: 60_000 })
-    const waiting = track(client().acquire('k', { waitMs: 3_000 }))
-    await clock.advanceUntil(() => waiting.state() !== 'waiting')
-    expect(clock.monoMs()).toBe(4_000)
-    expect(waiting.error()).toBeInstanceOf(LeaseHeldError)
-    expect(waiting.error()).toMatchObject({ key: 'k', holder: 'worker-7', waitedMs: 3_000 })
-    const { remainingMs } = waiting.error() as LeaseHeldError
-    expect(remainingMs).toBeGreaterThan(50_000)
-    expect((waiting.error() as Error).message).toMatch(/"k" is held by worker-7 after 3000 ms of waiting/)
+
+    const acquiring = track(client().acquire('k', { waitMs: 3_000 }))
+    await clock.advanceUntil(() => acquiring.state() !== 'waiting')
+
+    expect(clock.monoMs()).toBe(CLOCK_START_MS + 3_000)
+    const error = acquiring.error() as LeaseHeldError
+    expect(error).toBeInstanceOf(LeaseHeldError)
+    expect(error).toMatchObject({ key: 'k', holder: 'worker-7', waitedMs: 3_000 })
+    expect(error.remainingMs).toBeGreaterThan(50_000)
+    expect(error.message).toMatch(/"k" is held by worker-7 after 3000 ms of waiting/)
   })
 
-  it('an outage is reported as StoreError, never as a taken key', async () => {
+  it('an outage is reported as StoreError, never as a held key', async () => {
     const { clock, net, client } = createClientFixture()
     net.always('acquire', { fail: new Error('connection refused') })
     const leases = client()
-    const tried = track(leases.tryAcquire('k'))
-    const waited = track(leases.acquire('k2', { waitMs: 2_000 }))
-    await clock.advanceUntil(() => waited.state() !== 'waiting' && tried.state() !== 'waiting')
-    for (const { error } of [tried, waited]) {
+
+    const trying = track(leases.tryAcquire('k'))
+    const acquiring = track(leases.acquire('k2', { waitMs: 2_000 }))
+    await clock.advanceUntil(() => acquiring.state() !== 'waiting' && trying.state() !== 'waiting')
+
+    for (const { error } of [trying, acquiring]) {
       expect(error()).toBeInstanceOf(StoreError)
       expect(error()).toMatchObject({ code: 'STORE_ERROR', cause: { message: 'connection refused' } })
     }
   })
 
-  it('a store that hangs does not hang its caller', async () => {
+  it('tryAcquire rejects after two call timeouts if the store hangs', async () => {
     const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
     net.hang()
-    const tried = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
-    await clock.advanceUntil(() => tried.state() !== 'waiting')
-    expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
-    expect(clock.monoMs()).toBe(2_000) // one attempt, and once more at once for the lost reply
+
+    const trying = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
+    await clock.advanceUntil(() => trying.state() !== 'waiting')
+
+    expect(trying.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+    // Even a single attempt immediately repeats a request whose response may have been lost.
+    expect(clock.monoMs()).toBe(CLOCK_START_MS + 2 * 500)
   })
 
   it.each([
-    ['its reply was lost', { dropAfter: 'error' }, 'held'],
-    ['the request was lost, without a word', { dropBefore: true }, 'free'],
-  ] as const)('once %s, the outcome stays unknown even if a repeat was not applied (G13)', async (_, fault, state) => {
-    const { clock, memory, net, client } = createClientFixture()
-    net.next('acquire', fault, ...Array(20).fill({ dropBefore: 'error' }))
-    const tried = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
-    const waited = track(client().acquire('k', { waitMs: 2_000 }))
-    net.next('withdraw', { dropBefore: 'error' })
-    await clock.advanceUntil(() => tried.state() !== 'waiting')
-    expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause: { outcome: 'none' } })
-    expect((await memory.inspect('k'))?.state ?? 'free').toBe(state)
-    await clock.advanceUntil(() => waited.state() !== 'waiting')
-    expect(waited.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' }) // a new claim, without unanswered requests
-  })
+    ['its response is lost', { dropAfter: 'error' }, 'held'],
+    ['its request is silently dropped', { dropBefore: true }, 'free'],
+  ] as const)(
+    'if %s, an acquire has an unknown outcome even though its retry was not applied (G13)',
+    async (_, firstFault, keyState) => {
+      const { clock, memory, net, client } = createClientFixture()
+      // The first request comes from tryAcquire. All later requests fail before they reach the store.
+      net.next('acquire', firstFault, ...Array(20).fill({ dropBefore: 'error' }))
+      const trying = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
+      const otherAcquire = track(client().acquire('k', { waitMs: 2_000 }))
+      // A successful withdrawal would free the key before the test inspects it.
+      net.next('withdraw', { dropBefore: 'error' })
 
-  it('after a lost reply the outcome stays unknown for the whole wait (G13)', async () => {
+      await clock.advanceUntil(() => trying.state() !== 'waiting')
+      expect(trying.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause: { outcome: 'none' } })
+      expect((await memory.inspect('k'))?.state ?? 'free').toBe(keyState)
+
+      // The other call has its own claim, which has no unanswered request.
+      await clock.advanceUntil(() => otherAcquire.state() !== 'waiting')
+      expect(otherAcquire.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
+    },
+  )
+
+  it('after a lost response, the outcome of an acquire stays unknown for the whole wait (G13)', async () => {
     const { clock, net, client } = createClientFixture()
     net.next('acquire', { dropAfter: 'error' }, ...Array(20).fill({ dropBefore: 'error' }))
-    const waited = track(client().acquire('k', { waitMs: 2_000 }))
-    await clock.advanceUntil(() => waited.state() !== 'waiting')
+
+    const acquiring = track(client().acquire('k', { waitMs: 2_000 }))
+    await clock.advanceUntil(() => acquiring.state() !== 'waiting')
+
     expect(net.callsOf('acquire').length).toBeGreaterThan(3)
-    expect(waited.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+    expect(acquiring.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
   })
 
-  it('a permanent error after a lost reply ends the wait as permanent and unknown (G13)', async () => {
+  it('a permanent error after a lost response ends the wait immediately, with an unknown outcome (G13)', async () => {
     const { clock, net, client } = createClientFixture()
-    const permanent = new StoreError('a right is missing', { outcome: 'none', permanent: true })
-    net.next('acquire', { dropAfter: 'error' }, { fail: permanent })
-    const waited = track(client().acquire('k', { waitMs: 60_000 }))
+    const permanentError = new StoreError('a right is missing', { outcome: 'none', permanent: true })
+    net.next('acquire', { dropAfter: 'error' }, { fail: permanentError })
+
+    const acquiring = track(client().acquire('k', { waitMs: 60_000 }))
     await clock.settle()
-    expect(waited.error()).toMatchObject({ outcome: 'unknown', permanent: true, cause: { outcome: 'none' } })
+
+    expect(acquiring.error()).toMatchObject({ outcome: 'unknown', permanent: true, cause: { outcome: 'none' } })
   })
 
   it('a grant that arrives after the attempt has ended leaves the outcome unknown (G13)', async () => {
     const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
+    // The request times out at 500 ms, its retry fails at 800 ms, and the grant is due at 900 ms.
     net.next('acquire', { delayAfterMs: 900 }, { delayBeforeMs: 300, dropBefore: 'error' })
-    const tried = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
-    await clock.advanceUntil(() => tried.state() !== 'waiting')
-    expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+
+    const trying = track(client().tryAcquire('k', { callTimeoutMs: 500 }))
+    await clock.advanceUntil(() => trying.state() !== 'waiting')
+
+    expect(trying.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
   })
 
-  it('a grant that arrives after its deadline ends the attempt with an unknown outcome (G13)', async () => {
+  it('a grant that arrives after its deadline is withdrawn, and the attempt has an unknown outcome (G13)', async () => {
     const { clock, net, client } = createClientFixture({ enforcesTimeouts: false })
-    net.always('acquire', { delayAfterMs: 950 })
-    const tried = track(client().tryAcquire('k', { ttlMs: 1_000, marginMs: 100, callTimeoutMs: 2_000, renew: false }))
-    await clock.advanceUntil(() => tried.state() !== 'waiting')
-    expect(tried.error()).toMatchObject({
+    net.always('acquire', { delayAfterMs: 950 }) // the deadline is at 900 ms
+
+    const trying = track(client().tryAcquire('k', { ttlMs: 1_000, marginMs: 100, callTimeoutMs: 2_000, renew: false }))
+    await clock.advanceUntil(() => trying.state() !== 'waiting')
+
+    expect(trying.error()).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'unknown',
       message: expect.stringContaining('too late to use it'),
@@ -125,171 +159,204 @@ describe('acquire and tryAcquire', () => {
     expect(net.callsOf('withdraw')).toHaveLength(1)
   })
 
-  it('a token that is not a safe integer is refused, and the claim is withdrawn', async () => {
+  it('a token that is not a safe integer is rejected, and the claim is withdrawn', async () => {
     const { clock, memory, net, client } = createClientFixture()
     const leases = client({
       store: { ...net, acquire: async (request) => ({ ...(await memory.acquire(request)), token: 2 ** 53 }) as never },
     })
-    const tried = track(leases.tryAcquire('k'))
+
+    const trying = track(leases.tryAcquire('k'))
     await clock.settle()
-    expect(tried.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' }) // it was granted
+
+    // The outcome is not `none`, because the store did grant the lease.
+    expect(trying.error()).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
     expect(net.callsOf('withdraw')).toHaveLength(1)
     expect((await memory.inspect('k'))?.state).toBe('free')
   })
 
-  it('the store gets meta as it was at the time of the call', async () => {
+  it('changing meta after the call to acquire does not change the stored meta', async () => {
     const { memory, client } = createClientFixture()
     const meta = { job: 'nightly', parts: [1, 2] }
-    const asked = client().acquire('k', { meta })
+
+    const acquiring = client().acquire('k', { meta })
     meta.job = 'changed'
-    await asked
+    await acquiring
+
     expect((await memory.inspect('k'))?.meta).toEqual({ job: 'nightly', parts: [1, 2] })
   })
 })
 
 describe('release', () => {
-  it('repeated calls of release share one command and one result', async () => {
+  it('repeated calls of release share one request and one result', async () => {
     const { net, client } = createClientFixture()
     const lease = await client().acquire('k')
-    const answers = await Promise.all([lease.release(), lease.release(), lease[Symbol.asyncDispose]()])
-    expect(answers[0]).toBe(answers[1])
-    expect(await lease.release()).toBe(answers[0])
+
+    const results = await Promise.all([lease.release(), lease.release(), lease[Symbol.asyncDispose]()])
+
+    expect(results[0]).toBe(results[1])
+    expect(await lease.release()).toBe(results[0])
     expect(net.callsOf('release')).toHaveLength(1)
   })
 
-  it("a release from the lease's own abort listener sends no second command", async () => {
-    const { clock, net, client, readHolder: holder } = createClientFixture()
+  it("a release from the lease's own abort listener sends no second request", async () => {
+    const { clock, net, client, readHolder } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
-    const inner: Promise<Released>[] = []
-    lease.signal.addEventListener('abort', () => void inner.push(lease.release()))
-    const outer = lease.release()
-    expect(await inner[0]).toBe(await outer)
+    const nestedReleases: Promise<Released>[] = []
+    lease.signal.addEventListener('abort', () => void nestedReleases.push(lease.release()))
+
+    const outerRelease = lease.release()
+
+    expect(await nestedReleases[0]).toBe(await outerRelease)
     expect(net.callsOf('release')).toHaveLength(1)
-    expect(await holder('k')).toBeUndefined()
-    // The clock checks still work for later leases.
-    const seen = watchSignal(await leases.acquire('k2', { ttlMs: 30_000 }), clock)
+    expect(await readHolder('k')).toBeUndefined()
+
+    // The client still checks the clocks every 250 ms, so a later lease notices that the machine has slept.
+    const watcher = watchSignal(await leases.acquire('k2', { ttlMs: 30_000 }), clock)
     clock.sleep(60_000)
     await clock.advance(250)
-    expect(seen.aborts).toBe(1)
+    expect(watcher.aborts).toBe(1)
   })
 
   it("a release from the lease's own abort listener causes no second handover", async () => {
     const { clock, net, client } = createClientFixture()
     const leases = client()
     const lease = await leases.acquire('k')
-    const [first, second] = [track(leases.acquire('k')), track(leases.acquire('k'))]
+    const firstWaiter = track(leases.acquire('k'))
+    const secondWaiter = track(leases.acquire('k'))
     lease.signal.addEventListener('abort', () => void lease.release())
+
     await lease.release()
     await clock.settle()
-    expect([first.state(), second.state()]).toEqual(['resolved', 'waiting'])
-    await first.value().release()
+    expect(firstWaiter.state()).toBe('resolved')
+    expect(secondWaiter.state()).toBe('waiting')
+
+    await firstWaiter.value().release()
     await clock.settle()
-    expect(second.state()).toBe('resolved')
+    expect(secondWaiter.state()).toBe('resolved')
     expect(net.callsOf('acquire')).toHaveLength(3)
   })
 
-  it('a release times out without rejecting, and the ttl frees the key', async () => {
-    const { clock, net, client, readHolder: holder } = createClientFixture()
+  it('a release that times out resolves as unknown, and the key is free after the TTL', async () => {
+    const { clock, net, client, readHolder } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 10_000 })
+    const callTimeoutMs = 1_250 // by default an eighth of the TTL
     net.hang()
-    const released = track(lease.release())
-    await clock.advanceUntil(() => released.state() !== 'waiting')
-    expect(clock.monoMs()).toBeLessThanOrEqual(1_000 + 1_250)
-    expect(released.value()).toMatchObject({ is: 'unknown', cause: { code: 'STORE_ERROR' } })
+
+    const releasing = track(lease.release())
+    await clock.advanceUntil(() => releasing.state() !== 'waiting')
+    expect(clock.monoMs()).toBeLessThanOrEqual(CLOCK_START_MS + callTimeoutMs)
+    expect(releasing.value()).toMatchObject({ is: 'unknown', cause: { code: 'STORE_ERROR' } })
+
     await clock.advance(10_000)
-    expect(await holder('k')).toBeUndefined()
+    expect(await readHolder('k')).toBeUndefined()
     expect(net.callsOf('renew')).toEqual([])
   })
 
-  it('an unconfirmed release continues in the background and frees the key before its ttl', async () => {
-    const { clock, net, client, readHolder: holder } = createClientFixture()
+  it('an unconfirmed release continues in the background and frees the key before its TTL', async () => {
+    const { clock, net, client, readHolder } = createClientFixture()
     const lease = await client().acquire('k', { ttlMs: 60_000 })
     net.next('release', { dropBefore: 'error' })
+
     expect(await lease.release()).toMatchObject({ is: 'unknown' })
+
     await clock.advance(100)
-    expect(await holder('k')).toBeUndefined()
+    expect(await readHolder('k')).toBeUndefined()
   })
 
-  it('release reports a lease that the store had already ended', async () => {
+  it('release reports a loss if the store had already ended the lease', async () => {
     const { client, net } = createClientFixture()
     const store: LeaseStore = { ...net, release: async () => ({ is: 'lost', reason: 'taken' }) }
     const lease = await client({ store }).acquire('k')
+
     expect(await lease.release()).toEqual({ is: 'lost', reason: 'taken' })
   })
 })
 
 describe('hold', () => {
   it('hold runs the work under the lease, releases it and returns the value', async () => {
-    const { client, readHolder: holder } = createClientFixture()
+    const { client, readHolder } = createClientFixture()
     const leases = client()
+
     const value = await leases.hold('k', { ttlMs: 5_000 }, async (lease) => {
-      expect([lease.held, await holder('k')]).toEqual([true, 'process-1'])
+      expect(lease.held).toBe(true)
+      expect(await readHolder('k')).toBe('process-1')
       return 42
     })
-    expect([value, await holder('k')]).toEqual([42, undefined])
+
+    expect(value).toBe(42)
+    expect(await readHolder('k')).toBeUndefined()
     expect(await leases.hold('k', () => 'no options, no promise')).toBe('no options, no promise')
   })
 
-  it("hold rejects with the work's own error, even if the release fails", async () => {
-    const { clock, net, client, eventsOfType: eventsOf } = createClientFixture()
+  it("hold passes on the work's error or value, even if the release fails", async () => {
+    const { clock, net, client, eventsOfType } = createClientFixture()
     const leases = client()
-    const mine = new Error('mine')
-    await expect(leases.hold('k', () => Promise.reject(mine))).rejects.toBe(mine)
-    const sync = () => {
-      throw mine
+    const workError = new Error('mine')
+    const throwSynchronously = () => {
+      throw workError
     }
-    await expect(leases.hold('k', sync)).rejects.toBe(mine)
+
+    await expect(leases.hold('k', () => Promise.reject(workError))).rejects.toBe(workError)
+    await expect(leases.hold('k', throwSynchronously)).rejects.toBe(workError)
+
     net.always('release', { fail: new Error('down') })
     net.always('withdraw', { fail: new Error('down') })
-    await expect(leases.hold('k', () => Promise.reject(mine))).rejects.toBe(mine)
+    await expect(leases.hold('k', () => Promise.reject(workError))).rejects.toBe(workError)
     expect(await leases.hold('k2', () => 7)).toBe(7)
-    expect(eventsOf('release-failed')).toHaveLength(2)
+    expect(eventsOfType('release-failed')).toHaveLength(2)
+
+    // Let the background withdrawals finish.
     net.heal()
     await clock.advance(10_000)
   })
 
   it.each(['returned', 'threw'])(
     'after a loss, hold rejects with a LeaseLostError whose outcome has what the work %s',
-    async (how) => {
-      const mine = new RangeError('mine')
-      const outcome = how === 'returned' ? { is: 'returned', value: 42 } : { is: 'threw', error: mine }
+    async (ending) => {
+      const workError = new RangeError('mine')
+      const outcome = ending === 'returned' ? { is: 'returned', value: 42 } : { is: 'threw', error: workError }
       const { clock, client } = createClientFixture()
-      const work = createGate()
-      const held = track(
+      const workGate = createGate()
+      const holding = track(
         client().hold('k', { ttlMs: 1_000, renew: false }, async () => {
-          await work.promise
-          if (how === 'threw') throw mine
+          await workGate.promise
+          if (ending === 'threw') throw workError
           return 42
         }),
       )
+
       await clock.advance(2_000)
-      expect(held.state()).toBe('waiting') // hold waits for the work even after a loss
-      work.open()
+      expect(holding.state()).toBe('waiting') // hold waits for the work even after a loss
+
+      workGate.open()
       await clock.settle()
-      expect(held.error()).toBeInstanceOf(LeaseLostError)
-      expect(held.error()).toMatchObject({ reason: 'deadline', key: 'k', token: 1, outcome })
+      expect(holding.error()).toBeInstanceOf(LeaseLostError)
+      expect(holding.error()).toMatchObject({ reason: 'deadline', key: 'k', token: 1, outcome })
     },
   )
 
   it("if the work throws its signal's reason, hold rejects with that error and sets no outcome", async () => {
     const { clock, client } = createClientFixture()
-    let reason: unknown
-    const held = track(
+    let abortReason: unknown
+    const holding = track(
       client().hold('k', { ttlMs: 1_000, renew: false }, async ({ signal }) => {
         await new Promise((resolve) => signal.addEventListener('abort', resolve))
-        reason = signal.reason
-        throw reason
+        abortReason = signal.reason
+        throw abortReason
       }),
     )
+
     await clock.advance(2_000)
-    expect(held.error()).toBe(reason)
-    expect(held.error()).toMatchObject({ reason: 'deadline', outcome: undefined })
+
+    expect(holding.error()).toBe(abortReason)
+    expect(holding.error()).toMatchObject({ reason: 'deadline', outcome: undefined })
   })
 
-  it('hold also rejects for a loss that only the release reveals', async () => {
+  it('hold rejects with a loss that only the release reveals', async () => {
     const { client, net } = createClientFixture()
     const store: LeaseStore = { ...net, release: async () => ({ is: 'lost', reason: 'taken' }) }
+
     await expect(client({ store }).hold('k', () => 'done')).rejects.toMatchObject({
       code: 'LEASE_LOST',
       reason: 'taken',
@@ -297,14 +364,16 @@ describe('hold', () => {
     })
   })
 
-  it('hold does not run the work without the lease', async () => {
+  it('hold does not run the work if it cannot acquire the key', async () => {
     const { clock, client } = createClientFixture()
     await client().acquire('k')
-    let ran = 0
-    const held = track(client().hold('k', { waitMs: 100 }, () => ran++))
+    let runs = 0
+
+    const holding = track(client().hold('k', { waitMs: 100 }, () => runs++))
     await clock.advance(200)
-    expect(held.error()).toBeInstanceOf(LeaseHeldError)
-    expect(ran).toBe(0)
+
+    expect(holding.error()).toBeInstanceOf(LeaseHeldError)
+    expect(runs).toBe(0)
   })
 })
 
@@ -314,22 +383,24 @@ describe('tryHold', () => {
     const leases = client()
     expect(await leases.tryHold('k', () => 42)).toEqual({ held: true, value: 42 })
     expect(await leases.tryHold('k', () => undefined)).toEqual({ held: true, value: undefined })
+
     await client({ holder: 'worker-7' }).acquire('k', { ttlMs: 20_000 })
-    let ran = 0
-    const skipped = await leases.tryHold('k', { ttlMs: 5_000 }, () => ran++)
-    expect(skipped).toEqual({ held: false, by: 'worker-7', remainingMs: 20_000 })
-    expect(ran).toBe(0)
+    let runs = 0
+    const result = await leases.tryHold('k', { ttlMs: 5_000 }, () => runs++)
+    expect(result).toEqual({ held: false, by: 'worker-7', remainingMs: 20_000 })
+    expect(runs).toBe(0)
   })
 
   it("tryHold rejects with the work's error or with the loss, as hold does", async () => {
     const { clock, client } = createClientFixture()
     const leases = client()
-    const mine = new Error('mine')
-    await expect(leases.tryHold('k', () => Promise.reject(mine))).rejects.toBe(mine)
-    const lost = leases.tryHold('k', { ttlMs: 1_000, renew: false }, () => {
+    const workError = new Error('mine')
+    await expect(leases.tryHold('k', () => Promise.reject(workError))).rejects.toBe(workError)
+
+    const overrunningHold = leases.tryHold('k', { ttlMs: 1_000, renew: false }, () => {
       clock.block(1_000)
       return 1
     })
-    await expect(lost).rejects.toMatchObject({ reason: 'deadline', outcome: { is: 'returned', value: 1 } })
+    await expect(overrunningHold).rejects.toMatchObject({ reason: 'deadline', outcome: { is: 'returned', value: 1 } })
   })
 })

@@ -5,15 +5,15 @@ import { ClientContext } from '../../src/client/context.js'
 import type { LeaseEvent, LeaseStore } from '../../src/index.js'
 import { createClientFixture, track } from './fixture.js'
 
-/** Listens to a channel for as long as a test needs it. */
-async function on(type: string, run: (heard: unknown[]) => Promise<void>): Promise<void> {
-  const heard: unknown[] = []
-  const listener = (message: unknown) => void heard.push(message)
-  subscribe(`holdfast:${type}`, listener)
+/** Collects the messages of an event type's diagnostics channel while `run` is running. */
+async function withChannel(eventType: string, run: (messages: unknown[]) => Promise<void>): Promise<void> {
+  const messages: unknown[] = []
+  const listener = (message: unknown) => void messages.push(message)
+  subscribe(`holdfast:${eventType}`, listener)
   try {
-    await run(heard)
+    await run(messages)
   } finally {
-    unsubscribe(`holdfast:${type}`, listener)
+    unsubscribe(`holdfast:${eventType}`, listener)
   }
 }
 
@@ -21,9 +21,11 @@ describe('events', () => {
   it('the events of a lease arrive in order', async () => {
     const { clock, memory, client, events } = createClientFixture()
     await memory.acquire({ key: 'k', claim: 'c', holder: 'other', ttlMs: 1_000 })
+
     const lease = await clock.advanceUntil(client().acquire('k', { ttlMs: 10_000 }))
-    await clock.advance(5_000)
+    await clock.advance(5_000) // one renewal interval
     await lease.release()
+
     expect(events).toEqual([
       { type: 'waiting', key: 'k', holder: 'other', remainingMs: 1_000 },
       { type: 'acquired', key: 'k', token: 2, waitedMs: 1_000 },
@@ -32,24 +34,28 @@ describe('events', () => {
     ])
   })
 
-  it('a waiting caller emits `waiting` once', async () => {
-    const { clock, client, eventsOfType: eventsOf } = createClientFixture()
+  it('a caller that is refused many times emits `waiting` only once', async () => {
+    const { clock, client, eventsOfType } = createClientFixture()
     await client().acquire('k')
-    const waiting = track(client().acquire('k', { waitMs: 10_000 }))
+
+    const acquiring = track(client().acquire('k', { waitMs: 10_000 }))
     await clock.advance(10_000)
-    expect(waiting.state()).toBe('rejected')
-    expect(eventsOf('waiting')).toHaveLength(1)
+
+    expect(acquiring.state()).toBe('rejected')
+    expect(eventsOfType('waiting')).toHaveLength(1)
   })
 
-  it('events reach the diagnostics channel of their type, also without onEvent', async () => {
+  it('events reach the diagnostics channel of their type, even without onEvent', async () => {
     const { clock, client } = createClientFixture()
-    await on('acquired', async (heard) => {
+
+    await withChannel('acquired', async (messages) => {
       const lease = await client({ onEvent: undefined }).acquire('k', { ttlMs: 1_000, renew: false })
-      expect(heard).toEqual([{ type: 'acquired', key: 'k', token: lease.token, waitedMs: 0 }])
+      expect(messages).toEqual([{ type: 'acquired', key: 'k', token: lease.token, waitedMs: 0 }])
     })
-    await on('lost', async (heard) => {
+
+    await withChannel('lost', async (messages) => {
       await clock.advance(1_000)
-      expect(heard).toEqual([{ type: 'lost', key: 'k', token: 1, reason: 'deadline' }])
+      expect(messages).toEqual([{ type: 'lost', key: 'k', token: 1, reason: 'deadline' }])
     })
   })
 
@@ -63,48 +69,57 @@ describe('events', () => {
     ['rejects', async () => Promise.reject(new Error('mine'))],
   ])('a listener that %s is reported on a channel and does not affect the lease', async (_, fail) => {
     const { clock, net, client } = createClientFixture()
-    const seen: string[] = []
+    const eventTypes: string[] = []
     const onEvent = (event: LeaseEvent) => {
-      seen.push(event.type)
+      eventTypes.push(event.type)
       return fail()
     }
-    await on('callback-failed', async (heard) => {
+
+    await withChannel('callback-failed', async (failures) => {
+      // The listener fails during a grant, a failed renewal, successful renewals and a handover.
       const leases = client({ onEvent })
       net.next('renew', { fail: new Error('down') })
       const lease = await leases.acquire('k', { ttlMs: 1_000 })
-      const next = track(leases.acquire('k'))
+      const waiter = track(leases.acquire('k'))
       await clock.advance(5_000)
       expect(lease.held).toBe(true)
+
       await lease.release()
       await clock.settle()
-      expect(next.value().held).toBe(true)
-      expect(seen).toContain('renewal-failed')
-      expect(heard).toHaveLength(seen.length)
-      expect(heard[0]).toMatchObject({ callback: 'onEvent', cause: { message: 'mine' } })
+      expect(waiter.value().held).toBe(true)
+
+      expect(eventTypes).toContain('renewal-failed')
+      expect(failures).toHaveLength(eventTypes.length)
+      expect(failures[0]).toMatchObject({ callback: 'onEvent', cause: { message: 'mine' } })
     })
   })
 
-  it('a watch that throws because its wait has ended is not reported as failed', async () => {
-    const { clock, memory, client, eventsOfType: eventsOf } = createClientFixture()
+  it("a store's watch that throws because the wait has ended emits no watch-failed event", async () => {
+    const { clock, memory, client, eventsOfType } = createClientFixture()
     await client().acquire('k')
-    let aborts = 0
+    let watchAborts = 0
     const watch: LeaseStore['watch'] = async function* (_key, { signal }) {
-      yield await new Promise<never>((_, reject) => signal.addEventListener('abort', () => reject(++aborts)))
+      yield await new Promise<never>((_, reject) => signal.addEventListener('abort', () => reject(++watchAborts)))
     }
-    const waiting = track(client({ store: { ...memory, watch } }).acquire('k', { waitMs: 1_000 }))
+
+    const acquiring = track(client({ store: { ...memory, watch } }).acquire('k', { waitMs: 1_000 }))
     await clock.advance(5_000)
-    expect(waiting.error()).toMatchObject({ code: 'LEASE_HELD' })
-    expect([aborts, eventsOf('watch-failed')]).toEqual([1, []])
+
+    expect(acquiring.error()).toMatchObject({ code: 'LEASE_HELD' })
+    expect(watchAborts).toBe(1)
+    expect(eventsOfType('watch-failed')).toEqual([])
   })
 
-  it('a timer of the client that throws is reported as an event', async () => {
+  it("an error in one of the client's timers is reported as a callback-failed event", async () => {
     const { clock, memory, events } = createClientFixture()
     const { alarms } = new ClientContext({ store: memory, clock, onEvent: (event) => events.push(event) })
     const cause = new Error('mine')
+
     alarms.setTimer(10, () => {
       throw cause
     })
     await clock.advance(10)
+
     expect(events).toEqual([{ type: 'callback-failed', callback: 'timer', cause }])
   })
 })

@@ -6,13 +6,19 @@ import { createLeases, type Lease, type LeaseEvent, type LeaseStore } from '../.
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { type FaultyStore, faultyStore, seededRandom, VirtualClock } from '../../src/testing/index.js'
 
+/** The value of `clock.monoMs()` at the start of a test. */
+export const CLOCK_START_MS = 1_000
+
 export interface ClientFixture {
   readonly clock: VirtualClock
   /** The store without the network, for inspecting and changing it directly. */
   readonly memory: LeaseStore
   /** The same store behind the network that the clients use. */
   readonly net: FaultyStore
-  /** A client: another process, as far as the store can tell. All events go to `events`. */
+  /**
+   * Creates a client, which the store sees as a separate process. Clients are named `process-1`, `process-2` and so on,
+   * and their events go to `events`.
+   */
   client(options?: Partial<ClientOptions>): ReturnType<typeof createLeases>
   /** Resolves after `ms` of virtual time. */
   sleep(ms: number): Promise<void>
@@ -23,26 +29,27 @@ export interface ClientFixture {
 }
 
 export interface ClientFixtureOptions {
-  /** Whether the store can order its waiters. Default true. */
+  /** Whether the store queues its waiters. Default true. */
   fair?: boolean
   /** Whether the store supports local handovers. Default false. */
   localHandover?: boolean
-  /** Whether the network drops a call at its timeout. Default true; false lets answers arrive late. */
+  /** Whether the network drops a call at its timeout. Default true; false lets responses arrive late. */
   enforcesTimeouts?: boolean
 }
 
 export function createClientFixture({
   fair = true,
   localHandover = false,
-  enforcesTimeouts: givesUp = true,
+  enforcesTimeouts = true,
 }: ClientFixtureOptions = {}): ClientFixture {
-  const clock = new VirtualClock()
+  const clock = new VirtualClock({ monoMs: CLOCK_START_MS })
   const memory = memoryStore({ clock, localHandover })
-  const behind: LeaseStore = { ...memory, capabilities: { ...memory.capabilities, fair } }
-  const net = faultyStore(behind, { clock })
-  const store = givesUp ? net : withoutTimeouts(net)
+  const innerStore: LeaseStore = { ...memory, capabilities: { ...memory.capabilities, fair } }
+  const net = faultyStore(innerStore, { clock })
+  const store = enforcesTimeouts ? net : withoutTimeouts(net)
+
   const events: LeaseEvent[] = []
-  let clients = 0
+  let clientCount = 0
   return {
     clock,
     memory,
@@ -50,12 +57,12 @@ export function createClientFixture({
     events,
     sleep: (ms) => sleep(clock, ms),
     client: (options) => {
-      clients++
+      clientCount++
       return createLeases({
         store,
         clock,
-        random: seededRandom(clients),
-        holder: `process-${clients}`,
+        random: seededRandom(clientCount),
+        holder: `process-${clientCount}`,
         closeStore: false,
         onEvent: (event) => events.push(event),
         ...options,
@@ -70,7 +77,7 @@ export function createClientFixture({
   }
 }
 
-/** A store that ignores timeouts, so that its answers arrive late instead of never. */
+/** A store that ignores timeouts, so that its responses arrive late instead of never. */
 export function withoutTimeouts(store: LeaseStore): LeaseStore {
   return {
     ...store,
@@ -83,7 +90,9 @@ export function withoutTimeouts(store: LeaseStore): LeaseStore {
 
 export interface TrackedPromise<T> {
   readonly state: () => 'waiting' | 'resolved' | 'rejected'
+  /** Throws unless the promise has resolved. */
   readonly value: () => T
+  /** Throws unless the promise has rejected. */
   readonly error: () => unknown
 }
 
@@ -93,15 +102,16 @@ export function track<T>(promise: Promise<T>): TrackedPromise<T> {
   let value: T | undefined
   let error: unknown
   promise.then(
-    (given) => {
+    (result) => {
       state = 'resolved'
-      value = given
+      value = result
     },
     (thrown) => {
       state = 'rejected'
       error = thrown
     },
   )
+
   return {
     state: () => state,
     value: () => {
@@ -115,7 +125,7 @@ export function track<T>(promise: Promise<T>): TrackedPromise<T> {
   }
 }
 
-/** A promise, and the ways to settle it. */
+/** A promise that the test settles: `open` resolves it, and `fail` rejects it. */
 export function createGate<T = void>(): {
   promise: Promise<T>
   open: (value: T) => void
@@ -135,13 +145,13 @@ export function watchSignal(
   lease: Pick<Lease, 'signal'>,
   clock: VirtualClock,
 ): { aborts: number; atMs: number; reason: unknown } {
-  const seen = { aborts: 0, atMs: Number.NaN, reason: undefined as unknown }
+  const watcher = { aborts: 0, atMs: Number.NaN, reason: undefined as unknown }
   const { signal } = lease
   signal.addEventListener('abort', () => {
-    seen.aborts++
-    if (seen.aborts > 1) return
-    seen.atMs = clock.monoMs()
-    seen.reason = signal.reason
+    watcher.aborts++
+    if (watcher.aborts > 1) return
+    watcher.atMs = clock.monoMs()
+    watcher.reason = signal.reason
   })
-  return seen
+  return watcher
 }

@@ -1,4 +1,5 @@
-// A waiter must announce a longer poll interval than it uses. Otherwise its turn ends while its next request travels.
+// A store with a queue reserves a free key for the first waiter, for as long as that waiter's announced poll interval.
+// The client must announce a longer interval than it uses, or the reservation ends while its next request is in flight.
 import { expect, it } from 'vitest'
 import { createClientFixture } from './fixture.js'
 
@@ -8,17 +9,20 @@ it('a waiter that misses every wake-up keeps its turn until its next request arr
   net.dropWakeUps = true
   const options = { ttlMs: 60_000, waitMs: 30_000 }
   await clock.advanceUntil(client().acquire('k', options))
-  const order: string[] = []
-  const wait = (name: string) =>
+  const grantOrder: string[] = []
+  const startWaiter = (name: string) =>
     void client()
       .acquire('k', options)
-      .then(() => order.push(name))
+      .then(() => grantOrder.push(name))
 
-  wait('first') // its requests arrive at 50, 1,150 and 2,250 ms
+  startWaiter('first') // its requests arrive at 50, 1,150 and 2,250 ms
   await clock.advance(1_050)
-  wait('second') // its requests arrive at 1,100 and 2,200 ms
+  startWaiter('second') // its requests arrive at 1,100 and 2,200 ms
   await clock.advance(105)
-  await memory.revoke('k', { force: true }) // at 1,155 ms it is the turn of the first
-  await clock.advanceUntil(() => order.length > 0)
-  expect(order).toEqual(['first'])
+
+  // The key becomes free at 1,155 ms. A reservation of only one second would end in time for the second waiter to win.
+  await memory.revoke('k', { force: true })
+  await clock.advanceUntil(() => grantOrder.length > 0)
+
+  expect(grantOrder).toEqual(['first'])
 })

@@ -1,5 +1,5 @@
-// A client with the common mistakes of lock libraries, each named in a comment. The cases must fail with it, which
-// shows that they test something.
+// A client with the common mistakes of lock libraries, each named in a comment. The test cases in cases/ must
+// fail with this client, which shows that they can detect those mistakes.
 import { randomUUID } from 'node:crypto'
 import type { Grant, LeaseStore } from '../../src/index.js'
 
@@ -35,22 +35,24 @@ export class NaiveLeases {
     // The arguments are not checked.
     const { ttlMs = 30_000, waitMs = 10_000, renew = true, ...rest } = { ...this.#options, ...options }
     const { renewEveryMs = ttlMs / 2, signal } = rest
-    let over = waitMs <= 0 // a wait of 0 is over before it began
+
+    let hasTimedOut = waitMs <= 0 // with a waitMs of 0, no attempt is made
     setTimeout(() => {
-      over = true
+      hasTimedOut = true
     }, waitMs) // never cleared
-    while (!over && !signal?.aborted) {
-      const claim = randomUUID() // a new claim for each try: a lost reply leaves an orphaned lease
+
+    while (!hasTimedOut && !signal?.aborted) {
+      const claim = randomUUID() // a new claim for each attempt, so a lost response leaves an orphaned lease
       try {
-        const answer = await this.#options.store.acquire({ key, claim, holder: 'naive', ttlMs })
-        if (answer.is === 'granted') {
-          const grant = { key, claim, holder: 'naive', token: answer.token }
+        const response = await this.#options.store.acquire({ key, claim, holder: 'naive', ttlMs })
+        if (response.is === 'granted') {
+          const grant = { key, claim, holder: 'naive', token: response.token }
           const lease = new NaiveLease(this.#options, grant, { ttlMs, renewEveryMs, renew }, this.#held)
           this.#held.add(lease)
           return lease // even if the caller has given up
         }
       } catch {
-        // An outage looks like a lock that another holds.
+        // An outage looks like a lock that another process holds.
       }
       await sleep(100)
     }
@@ -82,31 +84,32 @@ export class NaiveLease {
   readonly grant: Grant
   /** Cleared when a renewal fails, and by nothing else. */
   held = true
-  readonly #client: NaiveClientOptions
+  readonly #clientOptions: NaiveClientOptions
   readonly #ttlMs: number
-  readonly #siblings: Set<NaiveLease>
+  readonly #heldLeases: Set<NaiveLease>
   readonly #controller = new AbortController()
   readonly #timer: ReturnType<typeof setInterval> | undefined
   #expiresAt: number
 
   constructor(
-    client: NaiveClientOptions,
+    clientOptions: NaiveClientOptions,
     grant: Grant,
     options: { ttlMs: number; renewEveryMs: number; renew: boolean },
-    siblings: Set<NaiveLease>,
+    heldLeases: Set<NaiveLease>,
   ) {
-    this.#client = client
-    this.#siblings = siblings
+    this.#clientOptions = clientOptions
+    this.#heldLeases = heldLeases
     this.grant = grant
     this.key = grant.key
     this.token = grant.token
     this.#ttlMs = options.ttlMs
-    this.#expiresAt = Date.now() + options.ttlMs // counted from the reply, by the wall clock
+    this.#expiresAt = Date.now() + options.ttlMs // counted from the response, by the wall clock
+
     if (!options.renew) return
     // A fixed interval ignores whether a renewal is in flight and whether the lease has ended.
     this.#timer = setInterval(() => {
       const renewal = this.renew()
-      if (client.onLost !== undefined) renewal.catch(client.onLost)
+      if (clientOptions.onLost !== undefined) renewal.catch(clientOptions.onLost)
     }, options.renewEveryMs)
   }
 
@@ -121,7 +124,7 @@ export class NaiveLease {
   async renew(): Promise<void> {
     try {
       const { key, claim } = this.grant
-      const [outcome] = await this.#client.store.renew([{ key, claim, ttlMs: this.#ttlMs }])
+      const [outcome] = await this.#clientOptions.store.renew([{ key, claim, ttlMs: this.#ttlMs }])
       if (outcome?.is !== 'renewed') throw new Error('the lock was lost')
       this.#expiresAt = Date.now() + this.#ttlMs
     } catch (error) {
@@ -136,9 +139,9 @@ export class NaiveLease {
   async release(): Promise<void> {
     clearInterval(this.#timer)
     // The check and the deletion are two commands.
-    const record = await this.#client.store.inspect(this.key)
+    const record = await this.#clientOptions.store.inspect(this.key)
     if (record?.claim !== this.grant.claim || record.state !== 'held') throw new Error('the lock has expired')
-    await this.#client.store.revoke(this.key, { force: true })
-    this.#siblings.delete(this)
+    await this.#clientOptions.store.revoke(this.key, { force: true })
+    this.#heldLeases.delete(this)
   }
 }
