@@ -213,6 +213,22 @@ describe('close', () => {
     expect(net.callsOf('withdraw').at(-1)?.state).toBe('answered')
   })
 
+  it('close stops waiting for a failing withdrawal after drainMs', async () => {
+    const { clock, net, client } = createClientFixture()
+    const leases = client({ drainMs: 3_000 })
+    net.hang('acquire')
+    void leases.acquire('k').catch(() => {})
+    await clock.settle()
+    net.always('withdraw', { fail: new Error('down') })
+
+    const closing = track(leases.close())
+    await clock.advance(2_999)
+    expect(closing.state()).toBe('waiting')
+
+    await clock.advance(1)
+    expect(closing.state()).toBe('resolved')
+  })
+
   it('close resolves even if closing the store hangs or throws', async () => {
     const { clock, net, client } = createClientFixture()
     const hangingClient = client({

@@ -351,6 +351,19 @@ describe('how a lease is lost', () => {
     expect(acquiring.state()).toBe('resolved')
     expect(await readHolder('k')).toBe('process-1')
   })
+
+  it('the abort listener of a lost lease can close the client, which does not wait for that lease', async () => {
+    const { clock, client } = createClientFixture()
+    const leases = client()
+    const lease = await leases.acquire('k', MANUAL_RENEWAL)
+    const closing = track(
+      new Promise((resolve) => lease.signal.addEventListener('abort', () => resolve(leases.close()))),
+    )
+
+    await clock.advance(900)
+
+    expect(closing.state()).toBe('resolved')
+  })
 })
 
 describe('a lease that is lost between its grant and the work', () => {

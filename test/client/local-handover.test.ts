@@ -86,7 +86,8 @@ describe('local handover', () => {
   it('only callers that were waiting at the grant go ahead of another process', async () => {
     const fixture = createClientFixture({ localHandover: true })
     const { clock, client } = fixture
-    const { lease, getWaiterLease } = await holdWithWaiters(fixture, {}, {})
+    const { lease, leases, getWaiterLease } = await holdWithWaiters(fixture, {}, {})
+    const lateLocalWaiter = track(leases.acquire('k'))
     const remoteWaiter = track(client({ ttlMs: TTL_MS }).acquire('k'))
     await clock.advance(ROUND_TRIP_MS)
     const nextHolders: string[] = []
@@ -101,6 +102,7 @@ describe('local handover', () => {
     await releaseAndLogNextHolder(getWaiterLease(1))
 
     expect(nextHolders).toEqual(['local', 'local', 'remote'])
+    expect(lateLocalWaiter.state()).toBe('waiting')
   })
 
   it.each<[string, AcquireOptions, number]>([
@@ -195,7 +197,7 @@ describe('local handover', () => {
     expect((await memory.inspect('k'))?.state).toBe('free')
   })
 
-  it('if the handover never reaches the store, releasing the new lease withdraws the previous claim (G6)', async () => {
+  it('if the handover never reaches the store, releasing the new lease withdraws both claims (G6)', async () => {
     const fixture = createClientFixture({ localHandover: true })
     const { clock, net, readHolder } = fixture
     const { lease, getWaiterLease } = await holdWithWaiters(fixture, {})
@@ -209,6 +211,8 @@ describe('local handover', () => {
 
     await clock.advance(1_000)
     expect(await readHolder('k')).toBeUndefined()
+    const withdrawnClaims = net.callsOf('withdraw').map(({ request }) => request.claim)
+    expect(withdrawnClaims).toEqual([lease.grant.claim, getWaiterLease().grant.claim])
   })
 
   it('a lease that is lost before its handover is confirmed withdraws the previous claim too (G6)', async () => {
