@@ -1,38 +1,45 @@
+// `AbortHub` lets many callbacks share one `abort` listener on a signal.
 import { getEventListeners } from 'node:events'
 import { expect, it } from 'vitest'
 import { AbortHub } from '../../src/core/abort-hub.js'
 
-const log: string[] = []
-const say = (word: string) => () => void log.push(word)
-
-it('AbortHub calls each function once, in order', () => {
+it('an abort calls each subscribed callback once and in order, and no unsubscribed one', () => {
   const hub = new AbortHub()
   const controller = new AbortController()
-  log.length = 0
-  hub.on(controller.signal, say('a'))
-  hub.on(controller.signal, say('b'))()
-  hub.on(controller.signal, say('c'))
+  const called: string[] = []
+  hub.on(controller.signal, () => void called.push('a'))
+  const unsubscribe = hub.on(controller.signal, () => void called.push('b'))
+  unsubscribe()
+  hub.on(controller.signal, () => void called.push('c'))
+
   controller.abort()
-  expect(log).toEqual(['a', 'c'])
+
+  expect(called).toEqual(['a', 'c'])
 })
 
-it('AbortHub skips a function that was cancelled during the same abort', () => {
+it('an abort skips a callback that an earlier callback has just unsubscribed', () => {
   const hub = new AbortHub()
   const controller = new AbortController()
-  log.length = 0
-  hub.on(controller.signal, () => off())
-  const off = hub.on(controller.signal, say('called off'))
+  const called: string[] = []
+  hub.on(controller.signal, () => unsubscribeSecond())
+  const unsubscribeSecond = hub.on(controller.signal, () => void called.push('second'))
+
   controller.abort()
-  expect(log).toEqual([])
+
+  expect(called).toEqual([])
 })
 
-it('AbortHub listens once to each signal, and only while it has functions for it', () => {
+it('AbortHub adds one listener to a signal, and keeps it only while callbacks are subscribed', () => {
   const hub = new AbortHub()
   const { signal } = new AbortController()
-  const offs = [1, 2, 3].map(() => hub.on(signal, () => {}))
+
+  const unsubscribers = [1, 2, 3].map(() => hub.on(signal, () => {}))
   expect(getEventListeners(signal, 'abort')).toHaveLength(1)
-  for (const off of [...offs, ...offs]) off()
+
+  // Unsubscribing twice must be harmless.
+  for (const unsubscribe of [...unsubscribers, ...unsubscribers]) unsubscribe()
   expect(getEventListeners(signal, 'abort')).toHaveLength(0)
+
   hub.on(signal, () => {})
   expect(getEventListeners(signal, 'abort')).toHaveLength(1)
 })

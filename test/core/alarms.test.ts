@@ -1,9 +1,12 @@
-// The alarms of a client: one heap behind one timer of the platform.
+// `Alarms` serves all of a client's timers with one platform timer. In these tests, `clock.sleep` suspends the machine:
+// the wall clock advances, while the monotonic clock and the platform's timers stand still.
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { type Alarm, Alarms } from '../../src/core/alarms.js'
 import { Timeline } from '../../src/core/timeline.js'
 import { VirtualClock } from '../../src/testing/index.js'
+
+const WITHOUT_KEEP_ALIVE = false
 
 const setUp = () => {
   const clock = new VirtualClock({ monoMs: 0 })
@@ -14,134 +17,163 @@ const setUp = () => {
 }
 
 describe('Alarms', () => {
-  it('alarms fire once, in order and never early, however they are moved or cancelled', async () => {
-    const operation = fc.record({
-      what: fc.constantFrom('set', 'set', 'set', 'reset', 'cancel'),
-      which: fc.nat(100),
+  it('alarms fire once, in order and exactly on time, however they are moved or cancelled', async () => {
+    const anyOperation = fc.record({
+      // `set` is repeated to make it more frequent, so that the heap grows.
+      kind: fc.constantFrom('set', 'set', 'set', 'reset', 'cancel'),
+      target: fc.nat(100),
       atMs: fc.nat(1_000),
     })
+
     await fc.assert(
-      fc.asyncProperty(fc.array(operation, { maxLength: 100, size: 'max' }), async (operations) => {
+      fc.asyncProperty(fc.array(anyOperation, { maxLength: 100, size: 'max' }), async (operations) => {
         const { clock, alarms } = setUp()
         const fired: { id: number; atMs: number }[] = []
-        const all: Alarm[] = []
-        const expected = new Map<number, number>()
-        for (const { what, which, atMs } of operations) {
-          if (what === 'set') {
-            const id = all.length
-            all.push(alarms.set(atMs, () => fired.push({ id, atMs: clock.monoMs() })))
-            expected.set(id, atMs)
+        const createdAlarms: Alarm[] = []
+        const dueMsById = new Map<number, number>()
+
+        for (const { kind, target, atMs } of operations) {
+          if (kind === 'set') {
+            const id = createdAlarms.length
+            createdAlarms.push(alarms.set(atMs, () => fired.push({ id, atMs: clock.monoMs() })))
+            dueMsById.set(id, atMs)
             continue
           }
-          const id = which % Math.max(1, all.length)
-          const alarm = all[id]
+
+          const id = target % Math.max(1, createdAlarms.length)
+          const alarm = createdAlarms[id]
           if (alarm === undefined) continue
-          if (what === 'cancel') {
+          if (kind === 'cancel') {
             alarms.cancel(alarm)
-            expected.delete(id)
+            dueMsById.delete(id)
           } else {
             alarms.reset(alarm, atMs)
-            expected.set(id, atMs)
+            dueMsById.set(id, atMs)
           }
         }
         await clock.advance(1_000)
-        expect(fired.map(({ atMs }) => atMs)).toEqual([...expected.values()].sort((a, b) => a - b))
-        for (const { id, atMs } of fired) expect(atMs).toBe(expected.get(id))
+
+        expect(fired.map(({ atMs }) => atMs)).toEqual([...dueMsById.values()].sort((a, b) => a - b))
+        for (const { id, atMs } of fired) expect(atMs).toBe(dueMsById.get(id))
         expect(clock.pending).toBe(0)
       }),
       { numRuns: 50 },
     )
   })
 
-  it('any number of alarms needs one timer of the platform', () => {
+  it('1,000 alarms share one platform timer', () => {
     const { clock, alarms } = setUp()
+
+    // Each alarm is earlier than the previous one, so each replaces the timer.
     for (let i = 0; i < 1_000; i++) alarms.set(1_000 - i, () => {})
+
     expect(clock.pending).toBe(1)
   })
 
-  it('the process stays alive exactly while an alarm with keepAlive is set', async () => {
+  it('the process is kept alive only while an alarm with keepAlive is set', async () => {
     const { clock, alarms } = setUp()
-    alarms.set(1_000, () => {}, false)
-    expect([clock.pending, clock.keepsAlive]).toEqual([1, false])
-    const one = alarms.set(2_000, () => {})
-    const two = alarms.set(500, () => {})
-    expect(clock.keepsAlive).toBe(true)
-    alarms.cancel(one)
-    alarms.cancel(one)
-    expect(clock.keepsAlive).toBe(true)
-    await clock.advance(500)
+    alarms.set(1_000, () => {}, WITHOUT_KEEP_ALIVE)
+    expect(clock.pending).toBe(1)
     expect(clock.keepsAlive).toBe(false)
-    alarms.reset(two, 900)
+
+    const lateAlarm = alarms.set(2_000, () => {})
+    const earlyAlarm = alarms.set(500, () => {})
     expect(clock.keepsAlive).toBe(true)
-    alarms.cancel(two)
-    alarms.set(3_000, () => {}, false)
+
+    // The second cancellation must not count, because the early alarm is still set.
+    alarms.cancel(lateAlarm)
+    alarms.cancel(lateAlarm)
+    expect(clock.keepsAlive).toBe(true)
+
+    await clock.advance(500) // The early alarm fires.
     expect(clock.keepsAlive).toBe(false)
+
+    alarms.reset(earlyAlarm, 900)
+    expect(clock.keepsAlive).toBe(true)
+
+    alarms.cancel(earlyAlarm)
+    alarms.set(3_000, () => {}, WITHOUT_KEEP_ALIVE)
+    expect(clock.keepsAlive).toBe(false)
+
     await clock.advance(3_000)
     expect(clock.pending).toBe(0)
   })
 
   it('an alarm that throws is reported and does not stop the others', async () => {
     const { clock, alarms, errors } = setUp()
-    const mine = new Error('mine')
-    let fired = 0
+    const error = new Error('the alarm failed')
+    let firedCount = 0
     alarms.set(10, () => {
-      throw mine
+      throw error
     })
-    alarms.set(10, () => fired++)
-    alarms.set(20, () => fired++)
+    alarms.set(10, () => firedCount++)
+    alarms.set(20, () => firedCount++)
+
     await clock.advance(20)
-    expect([errors, fired]).toEqual([[mine], 2])
+
+    expect(errors).toEqual([error])
+    expect(firedCount).toBe(2)
   })
 
-  it('after a blocked event loop, all due alarms fire in one turn, including new ones', async () => {
+  it('after a blocked event loop, all overdue alarms fire, including one that another alarm sets', async () => {
     const { clock, alarms } = setUp()
-    const log: string[] = []
+    const fired: string[] = []
     alarms.set(10, () => {
-      log.push('a')
-      alarms.set(30, () => log.push('c'))
+      fired.push('a')
+      alarms.set(30, () => fired.push('c'))
     })
-    alarms.set(20, () => log.push('b'))
+    alarms.set(20, () => fired.push('b'))
+
     clock.block(100)
     await clock.settle()
-    expect(log).toEqual(['a', 'b', 'c'])
+
+    expect(fired).toEqual(['a', 'b', 'c'])
   })
 
-  it('the clocks are checked at the shortest requested interval, and only while requested', async () => {
+  it('clock checks notice a suspend within the shortest requested interval, and leave no timer once stopped', async () => {
     const { clock, alarms } = setUp()
-    let fired = 0
-    alarms.set(60_000, () => fired++, false)
+    let firedCount = 0
+    alarms.set(60_000, () => firedCount++, WITHOUT_KEEP_ALIVE)
     alarms.startClockChecks(1_000)
     alarms.startClockChecks(50)
     await clock.advance(100)
+
     clock.sleep(60_000)
     await clock.advance(50)
-    expect(fired).toBe(1)
+    expect(firedCount).toBe(1)
+
     alarms.stopClockChecks()
     alarms.stopClockChecks()
     await clock.advance(50)
     expect(clock.pending).toBe(0)
   })
 
-  it('setting an alarm after an unnoticed sleep also corrects the timer of earlier alarms', async () => {
+  it('setting an alarm after an unnoticed suspend also corrects the timer of earlier alarms', async () => {
     const { clock, timeline, alarms } = setUp()
-    const log: number[] = []
-    alarms.set(60_000, () => log.push(1))
+    const fired: number[] = []
+    alarms.set(60_000, () => fired.push(1))
     clock.sleep(30_000)
-    alarms.set(timeline.now() + 60_000, () => log.push(2))
+
+    alarms.set(timeline.now() + 60_000, () => fired.push(2))
+
+    // Without the correction, the platform timer of the first alarm would have another 60 s to run.
     await clock.advance(30_000)
-    expect(log).toEqual([1])
+    expect(fired).toEqual([1])
     await clock.advance(30_000)
-    expect(log).toEqual([1, 2])
+    expect(fired).toEqual([1, 2])
   })
 })
 
-it('keepAlive does not start a timer again that has fired or was cancelled', async () => {
+it('keepAlive(true) does not restart a timer that has fired or was cancelled', async () => {
   const { clock, alarms } = setUp()
-  let fired = 0
-  const [done, cancelled] = [alarms.setTimer(10, () => fired++), alarms.setTimer(10, () => fired++)]
-  cancelled.cancel()
+  let firedCount = 0
+  const firedTimer = alarms.setTimer(10, () => firedCount++)
+  const cancelledTimer = alarms.setTimer(10, () => firedCount++)
+  cancelledTimer.cancel()
   await clock.advance(10)
-  for (const timer of [done, cancelled]) timer.keepAlive(true)
+
+  for (const timer of [firedTimer, cancelledTimer]) timer.keepAlive(true)
   await clock.advance(10)
-  expect(fired).toBe(1)
+
+  expect(firedCount).toBe(1)
 })

@@ -1,4 +1,5 @@
-// Mistakes that plain JavaScript allows: strings for booleans and numbers, swapped arguments, a TTL for `renew`.
+// Plain JavaScript allows mistakes that the types prevent: strings for booleans and numbers, swapped arguments, or a TTL
+// for `renew`. Each must cause a warning or an error that explains the mistake.
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import Database from 'libsql'
@@ -17,9 +18,9 @@ import { VirtualClock } from '../../src/testing/index.js'
 import { captureWarnings } from './capture-warnings.js'
 
 // These pools never connect.
-const nowhere = join(tmpdir(), 'holdfast-no-socket')
-const pgPool = new pg.Pool({ host: nowhere })
-const mysqlPool = createPool({ socketPath: nowhere })
+const missingSocket = join(tmpdir(), 'holdfast-no-socket')
+const pgPool = new pg.Pool({ host: missingSocket })
+const mysqlPool = createPool({ socketPath: missingSocket })
 
 function setUp() {
   const clock = new VirtualClock()
@@ -35,51 +36,61 @@ it.each<[string, string, (options: object) => unknown]>([
   ['mysqlRecords', 'migrate', (options) => mysqlRecords(mysqlPool, options)],
   ['memoryStore', 'localHandover', (options) => memoryStore(options)],
   ['idempotent', 'required', (options) => idempotent(memoryRecords(), { scope: String, ...options })],
-])('%s accepts a string for %s with a warning', (_, option, create) => {
-  const printed = captureWarnings()
+])('%s warns if its %s option is a string, but not if it is a boolean or undefined', (_, option, create) => {
+  const warnings = captureWarnings()
+
   for (const value of [true, false, undefined, 'false']) create({ [option]: value, clock: new VirtualClock() })
-  expect(printed).toEqual([
+
+  expect(warnings).toEqual([
     `HOLDFAST_ARGUMENT_IGNORED: ${option} is not a boolean, and counts as true. Pass true or false.`,
   ])
 })
 
-it('a memory store that takes a string for true leaves room for the token of a local handover', async () => {
+it('a memory store with the string "true" for localHandover still reserves a token for a local handover', async () => {
   captureWarnings()
   const store = memoryStore({ localHandover: 'true' as never, clock: new VirtualClock() })
-  const tokenOf = async (claim: string) => {
+  const acquireNextToken = async (claim: string) => {
     const answer = await store.acquire({ key: 'k', claim, holder: 'h', ttlMs: 1_000 })
     await store.withdraw('k', claim)
     return answer.is === 'granted' ? answer.token : Number.NaN
   }
-  const first = await tokenOf('a')
-  expect(await tokenOf('b')).toBe(first + 2)
+
+  const firstToken = await acquireNextToken('a')
+
+  // The store skips `firstToken + 1`, which the holder's process may have given to its next waiter.
+  expect(await acquireNextToken('b')).toBe(firstToken + 2)
 })
 
-it('renew with another TTL renews for the TTL of the lease, and warns', async () => {
-  const printed = captureWarnings()
+it('renew() with a different TTL warns, and renews for the original TTL', async () => {
+  const warnings = captureWarnings()
   const { clock, leases } = setUp()
   const lease = await leases.acquire('report', { ttlMs: 5_000, renew: false })
   const renew: (ttlMs?: number) => Promise<void> = lease.renew.bind(lease)
+
   await renew()
   await renew(5_000)
-  expect(printed).toEqual([])
+  expect(warnings).toEqual([])
+
   await clock.advance(2_000)
   await renew(60_000)
   expect((await leases.inspect('report')).holders).toMatchObject([{ remainingMs: 5_000 }])
-  expect(printed).toEqual([
+  expect(warnings).toEqual([
     'HOLDFAST_ARGUMENT_IGNORED: renew() ignores its argument, and renews "report" for 5000 ms. Pass ttlMs when you acquire or adopt the lease.',
   ])
 })
 
-it('the lease of a partition warns of a TTL for renew too', async () => {
-  const printed = captureWarnings()
+it('renew() with a TTL also warns on the lease of a partition', async () => {
+  const warnings = captureWarnings()
   const { clock, leases } = setUp()
+
   leases.partition('orders', { count: 1, settleMs: 0 }, async (lease) => {
+    // `Reflect.apply` passes an argument that the type of `renew` does not allow.
     await Reflect.apply(lease.renew, lease, [60_000])
     await new Promise((resolve) => lease.signal.addEventListener('abort', resolve))
   })
   await clock.advance(30_000)
-  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_ARGUMENT_IGNORED: renew/)])
+
+  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_ARGUMENT_IGNORED: renew/)])
 })
 
 const { leases } = setUp()
@@ -99,21 +110,21 @@ it.each<[string, () => unknown]>([
     'a synchronous onceInTransaction',
     () => onceInTransaction(new Database(':memory:'), sqliteTransactionRecords(), work, options),
   ],
-])('%s says that the options go before the work', async (_, call) => {
+])('%s rejects options after the work function, and explains the right order', async (_, call) => {
   await expect(async () => call()).rejects.toThrow(
     'work must be a function and the last argument: put the options before it',
   )
 })
 
-const grant = { key: 'k', claim: 'c', holder: 'h', token: '7' } as never
+const grantWithStringToken = { key: 'k', claim: 'c', holder: 'h', token: '7' } as never
 
 it.each<[string, () => unknown]>([
   ['ttlMs', () => leases.acquire('k', { ttlMs: '5000' as never })],
   ['limit', () => leases.acquire('k', { limit: '3' as never })],
   ['jitter', () => exponential({ minMs: 1, maxMs: 2, jitter: '0.5' as never })],
   ['verifyRate', () => createCache({ verifyRate: '0.5' as never })],
-  ['the token for adopt', () => leases.adopt(grant)],
-  ['the token for a fence', () => postgresFence().statement(grant)],
-])('a number in a string for %s is called a string', async (_, call) => {
+  ['the token for adopt', () => leases.adopt(grantWithStringToken)],
+  ['the token for a fence', () => postgresFence().statement(grantWithStringToken)],
+])('a numeric string as %s is rejected, and the error says that it is a string', async (_, call) => {
   await expect(async () => call()).rejects.toThrow(', not a string; got "')
 })

@@ -1,4 +1,5 @@
-// The system clock splits delays that are too long for the platform's timers.
+// `setTimeout` fires almost immediately if its delay exceeds 2^31 - 1 ms (about 25 days), so the system clock splits
+// longer delays into chunks.
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { systemClock } from '../../src/index.js'
 
@@ -11,45 +12,56 @@ describe('systemClock', () => {
   it.each([2 ** 31 - 2, 2 ** 31 - 1, 2 ** 31, 40 * DAY_MS, 400 * DAY_MS])(
     'a timer fires once after %i ms, and not earlier',
     async (delayMs) => {
-      let fired = 0
-      systemClock.setTimer(delayMs, () => fired++)
+      let firedCount = 0
+      systemClock.setTimer(delayMs, () => firedCount++)
+
       await vi.advanceTimersByTimeAsync(delayMs - 1)
-      expect(fired).toBe(0)
+      expect(firedCount).toBe(0)
+
       await vi.advanceTimersByTimeAsync(1)
-      expect(fired).toBe(1)
+      expect(firedCount).toBe(1)
+
       await vi.advanceTimersByTimeAsync(DAY_MS)
-      expect([fired, vi.getTimerCount()]).toEqual([1, 0])
+      expect(firedCount).toBe(1)
+      expect(vi.getTimerCount()).toBe(0)
     },
   )
 
-  it('a timer with a split delay can be cancelled', async () => {
-    let fired = 0
-    const timer = systemClock.setTimer(40 * DAY_MS, () => fired++)
+  it('a timer can be cancelled during the second chunk of its delay', async () => {
+    let firedCount = 0
+    const timer = systemClock.setTimer(40 * DAY_MS, () => firedCount++)
     await vi.advanceTimersByTimeAsync(30 * DAY_MS)
+
     timer.cancel()
     await vi.advanceTimersByTimeAsync(30 * DAY_MS)
-    expect([fired, vi.getTimerCount()]).toEqual([0, 0])
+
+    expect(firedCount).toBe(0)
+    expect(vi.getTimerCount()).toBe(0)
   })
 
-  it('a negative delay reaches the platform as 0, since newer Nodes print a warning for it', async () => {
-    const set = vi.spyOn(globalThis, 'setTimeout')
-    let fired = 0
-    systemClock.setTimer(-5, () => fired++)
-    const delays = set.mock.calls.map(([, delayMs]) => delayMs)
-    set.mockRestore()
+  it('a negative delay is passed to setTimeout as 0, because newer versions of Node warn about it', async () => {
+    const setTimeoutSpy = vi.spyOn(globalThis, 'setTimeout')
+    let firedCount = 0
+
+    systemClock.setTimer(-5, () => firedCount++)
+    const delays = setTimeoutSpy.mock.calls.map(([, delayMs]) => delayMs)
+    setTimeoutSpy.mockRestore()
     expect(delays).toEqual([0])
+
     await vi.advanceTimersByTimeAsync(1)
-    expect(fired).toBe(1)
+    expect(firedCount).toBe(1)
   })
 
-  it('a timer that lets the process exit still does so in the second part of a split delay', async () => {
-    const set = vi.spyOn(globalThis, 'setTimeout')
+  it('keepAlive(false) also applies to the second chunk of a long delay', async () => {
+    const setTimeoutSpy = vi.spyOn(globalThis, 'setTimeout')
     const timer = systemClock.setTimer(40 * DAY_MS, () => {})
+
     timer.keepAlive(true)
     timer.keepAlive(false)
     await vi.advanceTimersByTimeAsync(30 * DAY_MS)
-    const keepAlive = set.mock.results.map(({ value }) => value.hasRef())
-    set.mockRestore()
-    expect(keepAlive).toEqual([false, false])
+
+    const hasRefByChunk = setTimeoutSpy.mock.results.map(({ value }) => value.hasRef())
+    setTimeoutSpy.mockRestore()
+    expect(hasRefByChunk).toEqual([false, false])
   })
 })

@@ -1,72 +1,91 @@
-// The error family: stable codes, classes that two copies of the package agree on, and what each error carries.
+// Holdfast's error classes: their codes, fields and messages, and `instanceof` across two copies of the package.
 import { existsSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { describe, expect, it } from 'vitest'
 import * as holdfast from '../../src/index.js'
 
 const { HoldfastError } = holdfast
-const library = { ...holdfast }
+const exportsByName = { ...holdfast }
 
-const made = [
+type Library = typeof holdfast
+
+/** `create` uses the class from the given copy of the package. */
+const ERRORS = [
   {
-    of: 'InvalidArgumentError',
+    name: 'InvalidArgumentError',
     code: 'INVALID_ARGUMENT',
-    make: (m: typeof holdfast) => new m.InvalidArgumentError('ttlMs', -1, 'must be above 0'),
+    create: (library: Library) => new library.InvalidArgumentError('ttlMs', -1, 'must be above 0'),
   },
   {
-    of: 'LeaseHeldError',
+    name: 'LeaseHeldError',
     code: 'LEASE_HELD',
-    make: (m: typeof holdfast) => new m.LeaseHeldError('k', { holder: 'h', remainingMs: 5 }, 3),
+    create: (library: Library) => new library.LeaseHeldError('k', { holder: 'h', remainingMs: 5 }, 3),
   },
-  { of: 'LeaseLostError', code: 'LEASE_LOST', make: (m: typeof holdfast) => new m.LeaseLostError('k', 1, 'deadline') },
   {
-    of: 'StoreError',
+    name: 'LeaseLostError',
+    code: 'LEASE_LOST',
+    create: (library: Library) => new library.LeaseLostError('k', 1, 'deadline'),
+  },
+  {
+    name: 'StoreError',
     code: 'STORE_ERROR',
-    make: (m: typeof holdfast) => new m.StoreError('down', { outcome: 'none', cause: 'why' }),
+    create: (library: Library) => new library.StoreError('down', { outcome: 'none', cause: 'why' }),
   },
-  { of: 'StaleTokenError', code: 'STALE_TOKEN', make: (m: typeof holdfast) => new m.StaleTokenError('r', 1, 2) },
   {
-    of: 'TooManyWaitersError',
+    name: 'StaleTokenError',
+    code: 'STALE_TOKEN',
+    create: (library: Library) => new library.StaleTokenError('r', 1, 2),
+  },
+  {
+    name: 'TooManyWaitersError',
     code: 'TOO_MANY_WAITERS',
-    make: (m: typeof holdfast) => new m.TooManyWaitersError('k', 3),
+    create: (library: Library) => new library.TooManyWaitersError('k', 3),
   },
-  { of: 'ClosedError', code: 'CLOSED', make: (m: typeof holdfast) => new m.ClosedError() },
+  { name: 'ClosedError', code: 'CLOSED', create: (library: Library) => new library.ClosedError() },
   {
-    of: 'DrainTimeoutError',
+    name: 'DrainTimeoutError',
     code: 'DRAIN_TIMEOUT',
-    make: (m: typeof holdfast) => new m.DrainTimeoutError(['a', 'b'], 5),
+    create: (library: Library) => new library.DrainTimeoutError(['a', 'b'], 5),
   },
-  { of: 'InvariantError', code: 'INVARIANT', make: (m: typeof holdfast) => new m.InvariantError('one is two') },
+  { name: 'InvariantError', code: 'INVARIANT', create: (library: Library) => new library.InvariantError('one is two') },
 ] as const
 
-/** A copy of the built package: another query, another module, with classes of its own. */
-const copy = (n: number): Promise<typeof holdfast> =>
-  import(`${new URL('../../build/modules/core/errors.js', import.meta.url).href}?copy=${n}`)
+const BUILT_ERRORS_URL = new URL('../../build/modules/core/errors.js', import.meta.url)
+
+/** A different query string loads the built module again, with separate classes. */
+const importCopy = (copyNumber: number): Promise<Library> => import(`${BUILT_ERRORS_URL.href}?copy=${copyNumber}`)
 
 describe('errors', () => {
-  it.each(made)(
-    '$of has the code $code and its name, and is an instance only of its class and HoldfastError',
-    ({ of, code, make }) => {
-      const error = make(holdfast)
-      expect(error).toMatchObject({ code, name: of })
-      expect(error instanceof Error && error instanceof HoldfastError).toBe(true)
-      expect(made.filter((other) => error instanceof library[other.of]).map((other) => other.of)).toEqual([of])
+  it.each(ERRORS)(
+    '$name has its name and the code $code, extends HoldfastError, and matches no other error class',
+    ({ name, code, create }) => {
+      const error = create(holdfast)
+
+      expect(error).toMatchObject({ code, name })
+      expect(error).toBeInstanceOf(Error)
+      expect(error).toBeInstanceOf(HoldfastError)
+      expect(ERRORS.filter((other) => error instanceof exportsByName[other.name]).map((other) => other.name)).toEqual([
+        name,
+      ])
       expect(error.message).not.toBe('')
     },
   )
 
-  it('another copy of the package recognises the errors', async () => {
-    expect(existsSync(fileURLToPath(new URL('../../build/modules/core/errors.js', import.meta.url)))).toBe(true)
-    const [one, two] = await Promise.all([copy(1), copy(2)])
-    expect(one.HoldfastError).not.toBe(two.HoldfastError)
-    for (const { of, make } of made) {
-      const error: unknown = make(one)
-      expect(error instanceof two.HoldfastError, of).toBe(true)
-      expect(made.filter((other) => error instanceof two[other.of]).map((other) => other.of)).toEqual([of])
+  it('instanceof recognizes an error from another copy of the package', async () => {
+    expect(existsSync(fileURLToPath(BUILT_ERRORS_URL))).toBe(true)
+    const [firstCopy, secondCopy] = await Promise.all([importCopy(1), importCopy(2)])
+    expect(firstCopy.HoldfastError).not.toBe(secondCopy.HoldfastError)
+
+    for (const { name, create } of ERRORS) {
+      const error: unknown = create(firstCopy)
+      expect(error instanceof secondCopy.HoldfastError, name).toBe(true)
+      expect(ERRORS.filter((other) => error instanceof secondCopy[other.name]).map((other) => other.name)).toEqual([
+        name,
+      ])
     }
   })
 
-  it('foreign values are not instances of HoldfastError', () => {
+  it('a value that is not a Holdfast error fails instanceof, even if it has a Holdfast code', () => {
     for (const value of [new Error('x'), { code: 'LEASE_HELD' }, null, undefined, 'LEASE_HELD', 5]) {
       expect(value instanceof HoldfastError).toBe(false)
       expect(value instanceof holdfast.LeaseHeldError).toBe(false)
@@ -74,15 +93,17 @@ describe('errors', () => {
   })
 
   it("an application's subclass matches only its own instances", () => {
-    class Mine extends holdfast.LeaseHeldError {}
-    const mine = new Mine('k', { holder: 'h', remainingMs: 1 }, 0)
-    expect(mine).toBeInstanceOf(Mine)
-    expect(mine).toBeInstanceOf(holdfast.LeaseHeldError)
-    expect(new holdfast.LeaseHeldError('k', { holder: 'h', remainingMs: 1 }, 0)).not.toBeInstanceOf(Mine)
+    class AppError extends holdfast.LeaseHeldError {}
+    const appError = new AppError('k', { holder: 'h', remainingMs: 1 }, 0)
+
+    expect(appError).toBeInstanceOf(AppError)
+    expect(appError).toBeInstanceOf(holdfast.LeaseHeldError)
+    expect(new holdfast.LeaseHeldError('k', { holder: 'h', remainingMs: 1 }, 0)).not.toBeInstanceOf(AppError)
   })
 
   it('errors carry their context in fields', () => {
-    expect(made.map(({ make }) => ({ ...make(holdfast) }))).toMatchObject([
+    expect(ERRORS.map(({ create }) => ({ ...create(holdfast) }))).toMatchObject([
+      // In the order of `ERRORS`.
       { option: 'ttlMs', value: -1 },
       { key: 'k', holder: 'h', remainingMs: 5, waitedMs: 3 },
       { key: 'k', token: 1, reason: 'deadline', outcome: undefined },
@@ -108,13 +129,14 @@ describe('errors', () => {
     [() => 1, 'a function'],
     [[1], 'an array'],
     [Object.create(null), 'an object'],
-  ])('a bad value of any kind (%#) can be shown', (value, shown) => {
-    expect(new holdfast.InvalidArgumentError('x', value, 'must be right').message).toContain(shown)
+  ])('InvalidArgumentError describes a rejected value of any type in its message (case %#)', (value, description) => {
+    expect(new holdfast.InvalidArgumentError('x', value, 'must be right').message).toContain(description)
   })
 
-  it('LeaseLostError has a message for each reason', () => {
+  it('LeaseLostError has a different message for each reason', () => {
     const reasons = ['expired', 'taken', 'revoked', 'deadline', 'maxHold', 'closing', 'released'] as const
     const messages = reasons.map((reason) => new holdfast.LeaseLostError('k', 1, reason).message)
+
     expect(new Set(messages).size).toBe(reasons.length)
     for (const message of messages) expect(message).toMatch(/^the lease on "k" \(token 1\) ended: \w/)
   })

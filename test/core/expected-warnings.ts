@@ -2,14 +2,14 @@
 // can share its worker with other files, and stays in `npm test`.
 import { onTestFinished, vi } from 'vitest'
 
-/** Returns a list that grows by the message of each warning with one of these codes, until the test ends. */
+/** Returns an array that collects the message of each warning with one of these codes, until the test ends. */
 export function captureWarningsWithCode(...codes: `HOLDFAST_${string}`[]): string[] {
   const messages: string[] = []
-  const print = process.emitWarning.bind(process)
+  const emitRealWarning = process.emitWarning.bind(process)
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((...args) => {
     const [message, options] = args
     if (codes.some((code) => (options as { code?: string } | undefined)?.code === code)) messages.push(String(message))
-    else print(...args)
+    else emitRealWarning(...args)
   })
   onTestFinished(() => spy.mockRestore())
   return messages

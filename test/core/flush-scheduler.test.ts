@@ -1,44 +1,52 @@
+// `FlushScheduler` decides when buffered calls are sent to the database as one command.
 import { expect, it, vi } from 'vitest'
 import { FlushScheduler } from '../../src/core/flush-scheduler.js'
 import { VirtualClock } from '../../src/testing/index.js'
 
+/** The test calls `endTurn` to end a turn of the event loop, which runs the callbacks of `clock.soon`. */
 function setUp() {
-  const endOfTurn: (() => void)[] = []
-  const clock = Object.assign(new VirtualClock(), { soon: (fn: () => void) => void endOfTurn.push(fn) })
-  const send = vi.fn()
-  const endTurn = () => endOfTurn.splice(0).map((fn) => fn())
-  return { schedule: new FlushScheduler(clock, send), send, clock, endTurn }
+  const endOfTurnCallbacks: (() => void)[] = []
+  const clock = Object.assign(new VirtualClock(), { soon: (fn: () => void) => void endOfTurnCallbacks.push(fn) })
+  const sendBatch = vi.fn()
+  const endTurn = () => endOfTurnCallbacks.splice(0).map((fn) => fn())
+  return { scheduler: new FlushScheduler(clock, sendBatch), sendBatch, clock, endTurn }
 }
 
-it('with no command in flight, collected calls are sent in a microtask', async () => {
-  const { schedule, send } = setUp()
-  schedule.onCommandSent()
-  schedule.onCommandEnded()
-  schedule.scheduleFlush()
-  expect(send).toHaveBeenCalledTimes(0)
+it('with no command in flight, buffered calls are sent in a microtask', async () => {
+  const { scheduler, sendBatch } = setUp()
+  scheduler.onCommandSent()
+  scheduler.onCommandEnded()
+
+  scheduler.scheduleFlush()
+  expect(sendBatch).toHaveBeenCalledTimes(0)
+
   await Promise.resolve()
-  expect(send).toHaveBeenCalledTimes(1)
+  expect(sendBatch).toHaveBeenCalledTimes(1)
 })
 
-it('behind a command that hangs, collected calls are sent at the end of each turn', async () => {
-  const { schedule, send, clock, endTurn } = setUp()
-  schedule.onCommandSent()
+it('while a command hangs, buffered calls are sent at the end of each turn', async () => {
+  const { scheduler, sendBatch, clock, endTurn } = setUp()
+  scheduler.onCommandSent()
+
   for (const turn of [1, 2]) {
-    schedule.scheduleFlush()
-    await clock.settle()
-    schedule.scheduleFlush()
-    expect(send).toHaveBeenCalledTimes(turn - 1)
+    scheduler.scheduleFlush()
+    await clock.settle() // Runs the microtasks, which must not flush.
+    scheduler.scheduleFlush()
+    expect(sendBatch).toHaveBeenCalledTimes(turn - 1)
+
     endTurn()
-    expect(send).toHaveBeenCalledTimes(turn)
+    expect(sendBatch).toHaveBeenCalledTimes(turn)
   }
 })
 
-it('the end of a command sends the collected calls, and the end of the turn does not send them again', () => {
-  const { schedule, send, endTurn } = setUp()
-  schedule.onCommandSent()
-  schedule.scheduleFlush()
-  schedule.onCommandEnded()
-  expect(send).toHaveBeenCalledTimes(1)
+it('the end of a command sends the buffered calls, and the end of the turn does not send them again', () => {
+  const { scheduler, sendBatch, endTurn } = setUp()
+  scheduler.onCommandSent()
+  scheduler.scheduleFlush()
+
+  scheduler.onCommandEnded()
+  expect(sendBatch).toHaveBeenCalledTimes(1)
+
   endTurn()
-  expect(send).toHaveBeenCalledTimes(1)
+  expect(sendBatch).toHaveBeenCalledTimes(1)
 })

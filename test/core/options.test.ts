@@ -1,4 +1,4 @@
-// Every function that takes options refuses a misspelt one. Plain JavaScript would silently use the default.
+// Every function that takes options rejects a misspelt one. Plain JavaScript would silently use the default.
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -41,157 +41,169 @@ import { createUi } from '../../src/ui/index.js'
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-options-'))
 afterAll(() => rmSync(folder, { recursive: true }))
 
-// These clients are never used, because the options are refused first.
-const nowhere = join(folder, 'no-socket')
-const redisClient = new Redis({ path: nowhere, lazyConnect: true })
-const pgPool = new pg.Pool({ host: nowhere })
-const mysqlPool = createPool({ socketPath: nowhere })
-const mongoDb = new MongoClient(`mongodb://${encodeURIComponent(nowhere)}.sock`).db('test')
+// These clients are never used, because the options are rejected first.
+const missingSocket = join(folder, 'no-socket')
+const redisClient = new Redis({ path: missingSocket, lazyConnect: true })
+const pgPool = new pg.Pool({ host: missingSocket })
+const mysqlPool = createPool({ socketPath: missingSocket })
+const mongoDb = new MongoClient(`mongodb://${encodeURIComponent(missingSocket)}.sock`).db('test')
 const endpoints = ['http://etcd.test']
-const noFetch = () => Promise.reject(new Error('a request was sent'))
-const kv = Object.fromEntries(
-  ['status', 'get', 'create', 'put', 'delete', 'keys', 'watch'].map((name) => [name, noFetch]),
+const rejectRequest = () => Promise.reject(new Error('a request was sent'))
+const natsBucket = Object.fromEntries(
+  ['status', 'get', 'create', 'put', 'delete', 'keys', 'watch'].map((name) => [name, rejectRequest]),
 )
 
 const leases = createLeases({ store: memoryStore() })
 const records = memoryRecords()
 const lease = await leases.acquire('report')
 const { grant } = lease
-const db = new Database(':memory:')
-const file = { path: join(folder, 'leases.db'), Database: Database as never }
-const run = { key: 'order-1', fingerprint: 'f' }
+const sqliteDb = new Database(':memory:')
+const sqliteOptions = { path: join(folder, 'leases.db'), Database: Database as never }
+const onceOptions = { key: 'order-1', fingerprint: 'f' }
 
-type Call = (wrong: never) => unknown
-const withWrong = <Options>(options: Options, wrong: never): Options => Object.assign({}, options, wrong)
+/** `typo` is an object with one misspelt option. */
+type CallWithTypo = (typo: never) => unknown
+const withTypo = <Options>(options: Options, typo: never): Options => Object.assign({}, options, typo)
 
-/** For each function: one of its options, and a call that passes the given options. */
-const calls: Record<string, readonly [option: string, call: Call]> = {
-  createLeases: ['prefix', (wrong) => createLeases(withWrong({ store: memoryStore() }, wrong))],
-  createUi: ['actions', (wrong) => createUi(withWrong({ leases }, wrong))],
-  fixed: ['maxAttempts', (wrong) => fixed(withWrong({ delayMs: 1 }, wrong))],
-  exponential: ['jitter', (wrong) => exponential(withWrong({ minMs: 1, maxMs: 2 }, wrong))],
-  nextTimes: ['count', (wrong) => nextTimes('@daily', wrong)],
-  scheduleEach: [
-    'retryFailed',
-    (wrong) => scheduleEach(leases, 'sync', withWrong({ list: () => [] }, wrong), () => {}),
-  ],
-  shutdownOnSignals: ['timeoutMs', (wrong) => shutdownOnSignals(wrong)],
-  memoryRecords: ['clock', (wrong) => memoryRecords(wrong)],
-  memoryStore: ['retentionMs', (wrong) => memoryStore(wrong)],
-  natsStore: ['random', (wrong) => natsStore(kv as never, wrong)],
-  kubernetesRole: ['name', (wrong) => kubernetesRole(withWrong({ namespace: 'jobs' }, wrong))],
-  kubernetesStore: ['watch', (wrong) => kubernetesStore({} as never, withWrong({ namespace: 'jobs' }, wrong))],
-  inClusterLeases: ['folder', (wrong) => inClusterLeases(wrong)],
-  redisFence: ['birthMark', (wrong) => redis.redisFence(redisClient, wrong)],
-  createCache: ['store', (wrong) => createCache(wrong)],
-  redisCacheStore: ['prefix', (wrong) => redis.redisCacheStore(redisClient, wrong)],
-  redisRecords: ['replicas', (wrong) => redis.redisRecords(redisClient, wrong)],
-  redisStore: ['prefix', (wrong) => redis.redisStore(redisClient, wrong)],
-  etcdFence: ['leases', (wrong) => etcd.etcdFence(withWrong({ endpoints }, wrong))],
-  etcdStore: ['prefix', (wrong) => etcd.etcdStore(withWrong({ endpoints }, wrong))],
-  sqliteFence: ['table', (wrong) => sqlite.sqliteFence(wrong)],
-  sqliteRecords: ['synchronous', (wrong) => sqlite.sqliteRecords(withWrong({ ...file }, wrong))],
-  sqliteStore: ['retentionMs', (wrong) => sqlite.sqliteStore(withWrong({ ...file }, wrong))],
-  sqliteTransactionRecords: ['table', (wrong) => sqlite.sqliteTransactionRecords(wrong)],
-  mongodbFence: ['collection', (wrong) => mongodb.mongodbFence(mongoDb, wrong)],
-  mongodbRecords: ['collection', (wrong) => mongodb.mongodbRecords(mongoDb, wrong)],
-  mongodbStore: ['collection', (wrong) => mongodb.mongodbStore(mongoDb, wrong)],
-  mysqlFence: ['database', (wrong) => mysql.mysqlFence(wrong)],
-  mysqlRecords: ['migrate', (wrong) => mysql.mysqlRecords(mysqlPool, wrong)],
-  mysqlRecordsSchema: ['table', (wrong) => mysql.mysqlRecordsSchema(wrong)],
-  mysqlSchema: ['table', (wrong) => mysql.mysqlSchema(wrong)],
-  mysqlChanges: ['table', (wrong) => mysql.mysqlChanges(mysqlPool, wrong)],
-  postgresChanges: ['table', (wrong) => postgres.postgresChanges(pgPool, wrong)],
-  postgresJournal: ['table', (wrong) => postgres.postgresJournal(pgPool, wrong)],
-  mysqlStore: ['migrate', (wrong) => mysql.mysqlStore(mysqlPool, wrong)],
-  postgresFence: ['schema', (wrong) => postgres.postgresFence(wrong)],
-  postgresRecords: ['prepare', (wrong) => postgres.postgresRecords(pgPool, wrong)],
-  postgresRecordsSchema: ['schema', (wrong) => postgres.postgresRecordsSchema(wrong)],
-  postgresSchema: ['schema', (wrong) => postgres.postgresSchema(wrong)],
-  postgresStore: ['listen', (wrong) => postgres.postgresStore(pgPool, wrong)],
-  quorumStore: ['nodeTimeoutMs', (wrong) => quorumStore([memoryStore()], wrong)],
-  expressIdempotent: ['decide', (wrong) => http.expressIdempotent(records, withWrong({ scope: String }, wrong))],
-  fastifyIdempotent: ['waitMs', (wrong) => http.fastifyIdempotent(records, withWrong({ scope: String }, wrong))],
-  honoIdempotent: ['methods', (wrong) => http.honoIdempotent(records, withWrong({ scope: String }, wrong))],
-  idempotent: ['required', (wrong) => http.idempotent(records, withWrong({ scope: String }, wrong))],
-  fenced: ['missing', (wrong) => http.fenced(withWrong({ key: String, admit: String }, wrong))],
-  fencedFetch: ['header', (wrong) => http.fencedFetch(lease, wrong)],
-  once: ['onUnknown', (wrong) => once(records, withWrong({ ...run }, wrong), String)],
-  onceResult: ['retentionMs', (wrong) => onceResult(records, withWrong({ ...run }, wrong), String)],
+/** For each exported function: the option to misspell, and a call that passes the typo. */
+const functionCases: Record<string, readonly [option: string, call: CallWithTypo]> = {
+  createLeases: ['prefix', (typo) => createLeases(withTypo({ store: memoryStore() }, typo))],
+  createUi: ['actions', (typo) => createUi(withTypo({ leases }, typo))],
+  fixed: ['maxAttempts', (typo) => fixed(withTypo({ delayMs: 1 }, typo))],
+  exponential: ['jitter', (typo) => exponential(withTypo({ minMs: 1, maxMs: 2 }, typo))],
+  nextTimes: ['count', (typo) => nextTimes('@daily', typo)],
+  scheduleEach: ['retryFailed', (typo) => scheduleEach(leases, 'sync', withTypo({ list: () => [] }, typo), () => {})],
+  shutdownOnSignals: ['timeoutMs', (typo) => shutdownOnSignals(typo)],
+  memoryRecords: ['clock', (typo) => memoryRecords(typo)],
+  memoryStore: ['retentionMs', (typo) => memoryStore(typo)],
+  natsStore: ['random', (typo) => natsStore(natsBucket as never, typo)],
+  kubernetesRole: ['name', (typo) => kubernetesRole(withTypo({ namespace: 'jobs' }, typo))],
+  kubernetesStore: ['watch', (typo) => kubernetesStore({} as never, withTypo({ namespace: 'jobs' }, typo))],
+  inClusterLeases: ['folder', (typo) => inClusterLeases(typo)],
+  redisFence: ['birthMark', (typo) => redis.redisFence(redisClient, typo)],
+  createCache: ['store', (typo) => createCache(typo)],
+  redisCacheStore: ['prefix', (typo) => redis.redisCacheStore(redisClient, typo)],
+  redisRecords: ['replicas', (typo) => redis.redisRecords(redisClient, typo)],
+  redisStore: ['prefix', (typo) => redis.redisStore(redisClient, typo)],
+  etcdFence: ['leases', (typo) => etcd.etcdFence(withTypo({ endpoints }, typo))],
+  etcdStore: ['prefix', (typo) => etcd.etcdStore(withTypo({ endpoints }, typo))],
+  sqliteFence: ['table', (typo) => sqlite.sqliteFence(typo)],
+  sqliteRecords: ['synchronous', (typo) => sqlite.sqliteRecords(withTypo({ ...sqliteOptions }, typo))],
+  sqliteStore: ['retentionMs', (typo) => sqlite.sqliteStore(withTypo({ ...sqliteOptions }, typo))],
+  sqliteTransactionRecords: ['table', (typo) => sqlite.sqliteTransactionRecords(typo)],
+  mongodbFence: ['collection', (typo) => mongodb.mongodbFence(mongoDb, typo)],
+  mongodbRecords: ['collection', (typo) => mongodb.mongodbRecords(mongoDb, typo)],
+  mongodbStore: ['collection', (typo) => mongodb.mongodbStore(mongoDb, typo)],
+  mysqlFence: ['database', (typo) => mysql.mysqlFence(typo)],
+  mysqlRecords: ['migrate', (typo) => mysql.mysqlRecords(mysqlPool, typo)],
+  mysqlRecordsSchema: ['table', (typo) => mysql.mysqlRecordsSchema(typo)],
+  mysqlSchema: ['table', (typo) => mysql.mysqlSchema(typo)],
+  mysqlChanges: ['table', (typo) => mysql.mysqlChanges(mysqlPool, typo)],
+  postgresChanges: ['table', (typo) => postgres.postgresChanges(pgPool, typo)],
+  postgresJournal: ['table', (typo) => postgres.postgresJournal(pgPool, typo)],
+  mysqlStore: ['migrate', (typo) => mysql.mysqlStore(mysqlPool, typo)],
+  postgresFence: ['schema', (typo) => postgres.postgresFence(typo)],
+  postgresRecords: ['prepare', (typo) => postgres.postgresRecords(pgPool, typo)],
+  postgresRecordsSchema: ['schema', (typo) => postgres.postgresRecordsSchema(typo)],
+  postgresSchema: ['schema', (typo) => postgres.postgresSchema(typo)],
+  postgresStore: ['listen', (typo) => postgres.postgresStore(pgPool, typo)],
+  quorumStore: ['nodeTimeoutMs', (typo) => quorumStore([memoryStore()], typo)],
+  expressIdempotent: ['decide', (typo) => http.expressIdempotent(records, withTypo({ scope: String }, typo))],
+  fastifyIdempotent: ['waitMs', (typo) => http.fastifyIdempotent(records, withTypo({ scope: String }, typo))],
+  honoIdempotent: ['methods', (typo) => http.honoIdempotent(records, withTypo({ scope: String }, typo))],
+  idempotent: ['required', (typo) => http.idempotent(records, withTypo({ scope: String }, typo))],
+  fenced: ['missing', (typo) => http.fenced(withTypo({ key: String, admit: String }, typo))],
+  fencedFetch: ['header', (typo) => http.fencedFetch(lease, typo)],
+  once: ['onUnknown', (typo) => once(records, withTypo({ ...onceOptions }, typo), String)],
+  onceResult: ['retentionMs', (typo) => onceResult(records, withTypo({ ...onceOptions }, typo), String)],
   onceInTransaction: [
     'retentionMs',
-    (wrong) => onceInTransaction(db, sqlite.sqliteTransactionRecords(), withWrong({ ...run }, wrong), String),
+    (typo) =>
+      onceInTransaction(sqliteDb, sqlite.sqliteTransactionRecords(), withTypo({ ...onceOptions }, typo), String),
   ],
-  faultyStore: ['faults', (wrong) => faultyStore(memoryStore(), wrong)],
-  simulate: ['scenario', (wrong) => simulate(withWrong({ seed: 1 }, wrong))],
-  tcpProxy: ['listenPort', (wrong) => tcpProxy(withWrong({ port: 1 }, wrong))],
+  faultyStore: ['faults', (typo) => faultyStore(memoryStore(), typo)],
+  simulate: ['scenario', (typo) => simulate(withTypo({ seed: 1 }, typo))],
+  tcpProxy: ['listenPort', (typo) => tcpProxy(withTypo({ port: 1 }, typo))],
 }
 
-const methods: Record<string, readonly [option: string, call: Call]> = {
-  'new VirtualClock': ['monoMs', (wrong) => new VirtualClock(wrong)],
-  'leases.acquire': ['ttlMs', (wrong) => leases.acquire('k', wrong)],
-  'leases.tryAcquire': ['ttlMs', (wrong) => leases.tryAcquire('k', wrong)],
-  'leases.hold': ['waitMs', (wrong) => leases.hold('k', wrong, String)],
-  'leases.tryHold': ['meta', (wrong) => leases.tryHold('k', wrong, String)],
-  'leases.coalesce': ['signal', (wrong) => leases.coalesce('k', wrong, String)],
-  'leases.adopt': ['renew', (wrong) => leases.adopt(grant, wrong)],
-  'leases.close': ['drainMs', (wrong) => leases.close(wrong)],
-  'fence.statement': ['resource', (wrong) => postgres.postgresFence().statement(grant, wrong)],
+const methodCases: Record<string, readonly [option: string, call: CallWithTypo]> = {
+  'new VirtualClock': ['monoMs', (typo) => new VirtualClock(typo)],
+  'leases.acquire': ['ttlMs', (typo) => leases.acquire('k', typo)],
+  'leases.tryAcquire': ['ttlMs', (typo) => leases.tryAcquire('k', typo)],
+  'leases.hold': ['waitMs', (typo) => leases.hold('k', typo, String)],
+  'leases.tryHold': ['meta', (typo) => leases.tryHold('k', typo, String)],
+  'leases.coalesce': ['signal', (typo) => leases.coalesce('k', typo, String)],
+  'leases.adopt': ['renew', (typo) => leases.adopt(grant, typo)],
+  'leases.close': ['drainMs', (typo) => leases.close(typo)],
+  'fence.statement': ['resource', (typo) => postgres.postgresFence().statement(grant, typo)],
 }
+
 for (const [name, fence] of Object.entries({
   sqlite: sqlite.sqliteFence(),
   mysql: mysql.mysqlFence(),
   postgres: postgres.postgresFence(),
 })) {
-  methods[`fence.predicate of ${name}`] = ['column', (wrong) => fence.predicate(grant, wrong)]
-  methods[`fence.trigger of ${name}`] = ['column', (wrong) => fence.trigger(withWrong({ table: 't' }, wrong))]
+  methodCases[`fence.predicate of ${name}`] = ['column', (typo) => fence.predicate(grant, typo)]
+  methodCases[`fence.trigger of ${name}`] = ['column', (typo) => fence.trigger(withTypo({ table: 't' }, typo))]
 }
+
 const stores: Record<string, LeaseStore & { prune?(options?: object): unknown }> = {
   memory: memoryStore(),
-  nats: natsStore(kv as never),
+  nats: natsStore(natsBucket as never),
   redis: redis.redisStore(redisClient),
-  etcd: etcd.etcdStore({ endpoints, fetch: noFetch }),
-  sqlite: sqlite.sqliteStore(file),
+  etcd: etcd.etcdStore({ endpoints, fetch: rejectRequest }),
+  sqlite: sqlite.sqliteStore(sqliteOptions),
   mysql: mysql.mysqlStore(mysqlPool),
   mongodb: mongodb.mongodbStore(mongoDb),
   postgres: postgres.postgresStore(pgPool),
   quorum: quorumStore([memoryStore()]),
 }
 for (const [name, store] of Object.entries(stores)) {
-  methods[`list of ${name}`] = ['prefix', (wrong) => store.list(wrong)[Symbol.asyncIterator]().next()]
-  methods[`revoke of ${name}`] = ['force', (wrong) => store.revoke('k', wrong)]
+  methodCases[`list of ${name}`] = ['prefix', (typo) => store.list(typo)[Symbol.asyncIterator]().next()]
+  methodCases[`revoke of ${name}`] = ['force', (typo) => store.revoke('k', typo)]
   if (/^(nats|quorum)$/.test(name)) continue
-  methods[`prune of ${name}`] = ['olderThanMs', (wrong) => store.prune?.(wrong)]
+  methodCases[`prune of ${name}`] = ['olderThanMs', (typo) => store.prune?.(typo)]
 }
 
-it.each(Object.entries({ ...calls, ...methods }))('%s refuses a misspelt option', async (_, [option, call]) => {
-  const misspelt = option.slice(0, 2) + option.slice(3)
-  const refusal: Error = await (async () => call({ [misspelt]: 1 } as never))().then(
-    () => new Error('it was accepted'),
-    (error) => error,
-  )
-  expect(refusal).toMatchObject({ code: 'INVALID_ARGUMENT', option: misspelt, value: 1 })
-  expect(refusal.message).toMatch(`${misspelt} is not an option here: use ${option}; got 1`)
-})
+it.each(Object.entries({ ...functionCases, ...methodCases }))(
+  '%s rejects a misspelt option, and suggests the right name',
+  async (_, [option, call]) => {
+    const misspelt = option.slice(0, 2) + option.slice(3) // without its third letter
 
-it('every exported function that takes options is among those above', () => {
+    // The async wrapper turns a synchronous throw into a rejection.
+    const error: Error = await (async () => call({ [misspelt]: 1 } as never))().then(
+      () => new Error('the misspelt option was accepted'),
+      (thrown) => thrown,
+    )
+
+    expect(error).toMatchObject({ code: 'INVALID_ARGUMENT', option: misspelt, value: 1 })
+    expect(error.message).toMatch(`${misspelt} is not an option here: use ${option}; got 1`)
+  },
+)
+
+it('every exported function that takes options is tested with a misspelt option', () => {
   const root = fileURLToPath(new URL('../..', import.meta.url))
-  const text = readFileSync(join(root, 'test/public-api.txt'), 'utf8')
-  const exported = [...text.matchAll(/function (\w+)/g)].map(([, name]) => name as string)
-  const without =
+  const publicApi = readFileSync(join(root, 'test/public-api.txt'), 'utf8')
+  const functionNames = [...publicApi.matchAll(/function (\w+)/g)].map(([, name]) => name as string)
+  const withoutOptions =
     /^(sqliteCanLoseWrites|fastifyRun|findProblems|formatGrant|parseGrant|fingerprintOf|fingerprintOfJson|guardPrisma|keyOf|redisConnection|\w+Transactions)$/
-  const ofTests = /^(checkConformance|runConformance|seededRandom|shrink|simulatePlan)$/
-  expect(exported.filter((name) => !(name in calls) && !without.test(name) && !ofTests.test(name))).toEqual([])
+  const testingTools = /^(checkConformance|runConformance|seededRandom|shrink|simulatePlan)$/
+
+  const untested = functionNames.filter(
+    (name) => !(name in functionCases) && !withoutOptions.test(name) && !testingTools.test(name),
+  )
+
+  expect(untested).toEqual([])
 })
 
 describe('checkOptions', () => {
-  const check = (options: object) => () => checkOptions(options, ['ttlMs', 'waitMs', 'renewEveryMs'])
+  const checking = (options: object) => () => checkOptions(options, ['ttlMs', 'waitMs', 'renewEveryMs'])
 
-  it('the error names the option that was probably meant, whatever its case and unit', () => {
-    expect(check({ ttl: 1 })).toThrow('ttl is not an option here: use ttlMs')
-    expect(check({ TTLSeconds: 1 })).toThrow('use ttlMs')
-    expect(check({ renewEvry: 1 })).toThrow('use renewEveryMs')
-    expect(check({ timeout: 1 })).toThrow('use one of ttlMs, waitMs, renewEveryMs;')
+  it('the error suggests a similar option, ignoring case and unit, or else lists all options', () => {
+    expect(checking({ ttl: 1 })).toThrow('ttl is not an option here: use ttlMs')
+    expect(checking({ TTLSeconds: 1 })).toThrow('use ttlMs')
+    expect(checking({ renewEvry: 1 })).toThrow('use renewEveryMs')
+    expect(checking({ timeout: 1 })).toThrow('use one of ttlMs, waitMs, renewEveryMs;')
   })
 
   it('a known option may be undefined, and an instance of a class may have other fields', () => {
@@ -199,15 +211,16 @@ describe('checkOptions', () => {
       ttlMs = 1
       region = 'eu'
     }
-    expect(check({ ttlMs: undefined })).not.toThrow()
-    expect(check(new Settings())).not.toThrow()
+
+    expect(checking({ ttlMs: undefined })).not.toThrow()
+    expect(checking(new Settings())).not.toThrow()
   })
 
-  it('an object from another realm is checked too', () => {
-    expect(check(runInNewContext('({ ttl: 1 })') as object)).toThrow('use ttlMs')
+  it('a plain object from another realm (a vm context) is checked too', () => {
+    expect(checking(runInNewContext('({ ttl: 1 })') as object)).toThrow('use ttlMs')
   })
 
-  it('options that are not an object are refused', () => {
-    expect(check(null as never)).toThrow('options must be an object with options such as ttlMs; got null')
+  it('options that are not an object are rejected', () => {
+    expect(checking(null as never)).toThrow('options must be an object with options such as ttlMs; got null')
   })
 })

@@ -1,4 +1,5 @@
-// Passwords in text, in refused arguments, and in the errors of clients.
+// Passwords must not reach a log through messages, rejected arguments or the errors of database clients. The password
+// in these tests is "tulip".
 import { inspect } from 'node:util'
 import { expect, it } from 'vitest'
 import { EventDispatcher } from '../../src/core/events.js'
@@ -11,7 +12,8 @@ import { postgresStore } from '../../src/stores/postgres/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
 
-const logged = (value: unknown) => inspect(value, { depth: 10, showHidden: true }) + JSON.stringify(value)
+/** Everything that a logger could print for `value`, with `inspect` or as JSON. */
+const toLogOutput = (value: unknown) => inspect(value, { depth: 10, showHidden: true }) + JSON.stringify(value)
 
 it.each([
   ['postgres://app:tulip@db/shop', 'postgres://app:***@db/shop'],
@@ -31,9 +33,9 @@ it.each([
     "ERR unknown command 'auth', with args beginning with: 'tulip' ",
     "ERR unknown command 'auth', with args beginning with: ***",
   ],
-])('the password in a text is hidden (%#)', (text, hidden) => {
-  expect(hidePasswords(text)).toBe(hidden)
-  expect(hidePasswords(hidden)).toBe(hidden)
+])('hidePasswords masks the password, and leaves its own output unchanged (case %#)', (text, masked) => {
+  expect(hidePasswords(text)).toBe(masked)
+  expect(hidePasswords(masked)).toBe(masked)
 })
 
 it.each([
@@ -44,56 +46,79 @@ it.each([
   'the URL ends with "password=". Set "user" too',
   'GET http://localhost:8080/users/@me failed',
   'write postgres://USER:PASSWORD@HOST/DATABASE, redis://user:password@host:6379/0 or nats://TOKEN@HOST',
-])('text without a password stays as it is: %s', (text) => {
+])('hidePasswords does not change a string without a password: %s', (text) => {
   expect(hidePasswords(text)).toBe(text)
 })
 
-const factories = { postgresStore, mysqlStore, redisStore, natsStore, etcdStore, quorumStore }
+const storeFactories = { postgresStore, mysqlStore, redisStore, natsStore, etcdStore, quorumStore }
 
-it.each(Object.entries(factories))('%s refuses a URL or a configuration without its password', (_, factory) => {
-  const url = `https://app:tulip${'x'.repeat(100)}@db/shop`
-  for (const wrong of [url, [url], { url }, { endpoints: [url] }, { endpoints: ['http://db'], pasword: 'tulip' }]) {
-    let error: unknown
-    try {
-      factory(wrong as never)
-    } catch (thrown) {
-      error = thrown
+it.each(Object.entries(storeFactories))(
+  '%s rejects a URL or an invalid configuration, and keeps the password out of the error',
+  (_, createStore) => {
+    // The URL is long enough to be truncated in the message, which would cut off the `@` that marks the password.
+    const url = `https://app:tulip${'x'.repeat(100)}@db/shop`
+
+    for (const argument of [
+      url,
+      [url],
+      { url },
+      { endpoints: [url] },
+      { endpoints: ['http://db'], pasword: 'tulip' },
+    ]) {
+      let error: unknown
+      try {
+        createStore(argument as never)
+      } catch (thrown) {
+        error = thrown
+      }
+
+      expect(error).toBeInstanceOf(InvalidArgumentError)
+      expect(toLogOutput(error)).not.toContain('tulip')
     }
-    expect(error).toBeInstanceOf(InvalidArgumentError)
-    expect(logged(error)).not.toContain('tulip')
-  }
-})
+  },
+)
 
-it('a refused object is available as error.value, but is not logged', () => {
+it('a rejected object is available as error.value, but is not logged', () => {
   const client = { password: 'tulip' }
   const error = new InvalidArgumentError('client', client, 'must be another')
+
   expect(error.value).toBe(client)
-  expect(logged(error)).not.toContain('tulip')
+  expect(toLogOutput(error)).not.toContain('tulip')
 })
 
-function errorOfClient(): Error {
-  const login = Object.assign(new Error('WRONGPASS'), { command: { name: 'auth', args: ['app', 'tulip'] } })
-  const badUrl = Object.assign(new TypeError('cannot parse redis://:tulip@db'), { input: 'redis://:tulip@db' })
-  const error = new AggregateError([login, badUrl], 'all nodes failed')
-  login.cause = error
+/** Has passwords in a message, in properties and in nested errors, and a circular `cause`. */
+function createDriverError(): Error {
+  const authError = Object.assign(new Error('WRONGPASS'), { command: { name: 'auth', args: ['app', 'tulip'] } })
+  const urlError = Object.assign(new TypeError('cannot parse redis://:tulip@db'), { input: 'redis://:tulip@db' })
+  const error = new AggregateError([authError, urlError], 'all nodes failed')
+  authError.cause = error
   return error
 }
 
-it("a client's error keeps its identity as a cause, and loses its passwords", () => {
-  const cause = errorOfClient()
+it("a StoreError keeps the driver's error object as its cause, but removes the passwords from it", () => {
+  const cause = createDriverError()
   const error = new StoreError('cannot reach redis://:tulip@db', { outcome: 'none', cause })
+
   expect(error.cause).toBe(cause)
   expect(inspect(error, { depth: 10, showHidden: true })).not.toContain('tulip')
 })
 
-it("a client's error in an event has no passwords", () => {
-  const seen: unknown[] = []
-  new EventDispatcher((event) => seen.push(event)).emit({ type: 'watch-failed', key: 'k', cause: errorOfClient() })
-  expect(inspect(seen, { depth: 10 })).toContain('WRONGPASS')
-  expect(inspect(seen, { depth: 10 })).not.toContain('tulip')
+it("a driver's error in an event keeps its message, but not its passwords", () => {
+  const events: unknown[] = []
+
+  new EventDispatcher((event) => events.push(event)).emit({
+    type: 'watch-failed',
+    key: 'k',
+    cause: createDriverError(),
+  })
+
+  expect(inspect(events, { depth: 10 })).toContain('WRONGPASS')
+  expect(inspect(events, { depth: 10 })).not.toContain('tulip')
 })
 
-it('a cause with a getter that throws is kept', () => {
+it('a StoreError keeps a cause whose message getter throws', () => {
   const cause = Object.defineProperty(new Error(), 'message', { get: () => JSON.parse('') })
+
+  // `expect` gets a boolean, because printing the cause would call the getter.
   expect(new StoreError('failed', { outcome: 'none', cause }).cause === cause).toBe(true)
 })

@@ -1,7 +1,8 @@
-// The rule for secrets in the errors of tasks and in `meta`.
+// Secrets such as API keys and tokens are masked in the errors of tasks, and in the `meta` of a lease.
 import { expect, it } from 'vitest'
 import { formatRedactedMeta, hideSecrets } from '../../src/core/secrets.js'
 
+// `%` marks the position of the secret.
 it.each([
   'GET https://x.test/v1?page=2&api_key=%&access_token=% failed',
   'url=https://x.test/?X-Amz-Signature=%',
@@ -18,8 +19,8 @@ it.each([
   'POST https://hooks.slack.com/% failed',
   'POST https://discord.com/api/webhooks/% failed',
   'POST https://acme.webhook.office.com/webhookb2/% failed',
-])('the secret is hidden in: %s', (text) => {
-  expect(hideSecrets(text.replaceAll('%', 'hunter2'))).toBe(text.replaceAll('%', '***'))
+])('hideSecrets masks the secret and nothing else in: %s', (template) => {
+  expect(hideSecrets(template.replaceAll('%', 'hunter2'))).toBe(template.replaceAll('%', '***'))
 })
 
 it.each([
@@ -30,7 +31,9 @@ it.each([
   'https://hunter2:x-oauth-basic@git.test',
   'https://hooks.slack.com/services/T0/B0/hunter2',
   'https://api.telegram.org/bot123:AA-hunter2/sendMessage',
-])('a value of several parts is hidden in: %s', (text) => expect(hideSecrets(text)).not.toContain('hunter2'))
+])('hideSecrets masks a secret that has several parts in: %s', (text) =>
+  expect(hideSecrets(text)).not.toContain('hunter2'),
+)
 
 it.each([
   'Unexpected token < in JSON',
@@ -40,16 +43,19 @@ it.each([
   'Command failed: mkdir -p out && psql -p5432 author=ada',
   'duplicate key=7 in /app/hooks/save.js',
   'GET https://x.test/@ada?to=bob@x.test&sort_key=name',
-])('text without a secret is unchanged: %s', (text) => expect(hideSecrets(text)).toBe(text))
+])('hideSecrets does not change a string without a secret: %s', (text) => expect(hideSecrets(text)).toBe(text))
 
-it('meta is shown without secret fields, headers and parameters', () => {
-  const meta = (secret: string) => ({
+it('formatRedactedMeta masks secret fields, headers and URL parameters, and keeps the other values', () => {
+  const metaWith = (secret: string) => ({
     DB_PASS: secret,
     url: `https://h/?token=${secret}`,
     headers: [['x-api-key', secret]],
+    // Looks like a header, but its first item cannot be converted to a string.
     pair: [{ toString: 1 }, 2],
+    // These names only resemble `pass` and `token`.
     passenger: 'bob',
     tokens: 12,
   })
-  expect(formatRedactedMeta(meta('hunter2'))).toBe(JSON.stringify(meta('***')))
+
+  expect(formatRedactedMeta(metaWith('hunter2'))).toBe(JSON.stringify(metaWith('***')))
 })

@@ -1,4 +1,4 @@
-// `StoreError.permanent` and its deprecated alias.
+// `StoreError.permanent` and its deprecated alias, `lasting`, always have the same value.
 import { expect, it } from 'vitest'
 import { StoreError } from '../../src/index.js'
 
@@ -6,7 +6,9 @@ it.each([
   [{ permanent: true }, true],
   [{ lasting: true }, true],
   [{}, false],
-])('a StoreError made with %o has %s in permanent and in its alias', (options, expected) => {
+])('a StoreError created with %o has permanent and lasting set to %s', (options, expected) => {
   const error = new StoreError('denied', { outcome: 'none', ...options })
-  expect([error.permanent, error.lasting]).toEqual([expected, expected])
+
+  expect(error.permanent).toBe(expected)
+  expect(error.lasting).toBe(expected)
 })

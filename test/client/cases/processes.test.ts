@@ -1,8 +1,9 @@
-// Runs the cases about whole processes. The built client passes each, and the naive client fails each.
+// Runs the a client in a real process.ts. The built client must pass each one. A deliberately naive client must fail for the
+// stated reason, which proves that the case can detect its bug.
 import { describe, expect, it } from 'vitest'
 import { holdfastOnlyProcessCases, processCases } from './processes.js'
 
-describe.concurrent('cases of processes', () => {
+describe.concurrent('a client in a real process', () => {
   for (const { title, run } of [...processCases, ...holdfastOnlyProcessCases]) it(title, () => run('holdfast'))
 
   for (const { title, run, naive } of processCases) {

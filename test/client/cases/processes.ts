@@ -1,4 +1,5 @@
-// Cases about whole processes: when they exit, and what SIGTERM and SIGKILL do to their leases.
+// Cases that need a real process: when it exits, and what SIGTERM and SIGKILL do to its leases. Each case starts a
+// program from ../programs, and checks the lines that it prints.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -17,36 +18,38 @@ export interface ProcessCase {
 
 const DAY_MS = 86_400_000
 
-/** Longer than a test may take, so another process gets such a lease only by its release. */
-const LONG_MS = 600_000
+/** Longer than a test may take, so another process can get the key only if the lease is released. */
+const LONG_TTL_MS = 600_000
 
+/** The lines that Node prints on stderr when a lease is lost or the store fails. */
 const LOSS_WARNINGS =
   /^(\(node:\d+\) \[HOLDFAST_(LEASE_LOST|STORE_FAILING|STORE_RECOVERED)\] .*|\(Use `node --trace-warnings .*)\n/gm
 
-/** Checks that the program exits promptly and prints no error besides `expected`. Returns its output. */
-async function quietly(program: Program, expected: RegExp | '' = ''): Promise<readonly string[]> {
+/** Checks that the program exits with code 0 and prints nothing on stderr but `allowedStderr`. Returns its output. */
+async function expectCleanExit(program: Program, allowedStderr: RegExp | '' = ''): Promise<readonly string[]> {
   const { code, stderr, lines } = await program.exited
-  check(code === 0 && stderr.replace(expected, '') === '', `it ended with ${code}, and said: ${stderr}`)
+  check(code === 0 && stderr.replace(allowedStderr, '') === '', `the program exited with ${code}, stderr: ${stderr}`)
   return lines
 }
 
-/** Makes the test's own process wait for the lease. */
-async function contend(path: string, run: (gotInMs: Promise<number>) => Promise<void>): Promise<void> {
+/** Waits for the key in the test's own process. `acquiredAt` resolves with the time at which that succeeded. */
+async function withWaiter(path: string, run: (acquiredAt: Promise<number>) => Promise<void>): Promise<void> {
   const leases = createLeases({ store: sqliteStore({ path, Database }) })
-  const gotIn = leases.acquire('job', { waitMs: 40_000 }).then(async (lease) => {
+  const acquiredAt = leases.acquire('job', { waitMs: 40_000 }).then(async (lease) => {
     const atMs = Date.now()
     await lease.release()
     return atMs
   })
-  gotIn.catch(() => {})
+  acquiredAt.catch(() => {}) // If the case fails early, `close` rejects the wait.
+
   try {
-    await run(gotIn)
+    await run(acquiredAt)
   } finally {
     await leases.close()
   }
 }
 
-async function inFolder(run: (path: string) => Promise<void>): Promise<void> {
+async function withTemporaryDatabase(run: (path: string) => Promise<void>): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-cases-'))
   try {
     await run(join(folder, 'leases.db'))
@@ -55,116 +58,131 @@ async function inFolder(run: (path: string) => Promise<void>): Promise<void> {
   }
 }
 
-/** Starts a worker that holds the lease and a client that waits for it, then signals the worker. */
-async function shutDown(
+/**
+ * Starts a worker that holds the key and a waiter for that key, sends the worker `signal`, and calls `verify`.
+ * After SIGTERM, the work ends immediately (`idle`), after 400 ms (`slow`), or not during the test (`never`).
+ */
+async function signalHolder(
   kind: ClientKind,
-  how: 'idle' | 'slow' | 'never',
+  workEnding: 'idle' | 'slow' | 'never',
   ttlMs: number,
   signal: NodeJS.Signals,
-  judge: (program: Program, gotIn: Promise<number>, signalledMs: number) => Promise<void>,
+  verify: (worker: Program, acquiredAt: Promise<number>, signalledAtMs: number) => Promise<void>,
 ): Promise<void> {
-  await inFolder(async (path) => {
-    const program = startProgram(kind, 'worker', path, how, String(ttlMs))
+  await withTemporaryDatabase(async (path) => {
+    const worker = startProgram(kind, 'worker', path, workEnding, String(ttlMs))
     try {
-      await program.waitForLine('working')
-      await contend(path, async (gotIn) => {
-        const signalledMs = Date.now()
-        program.kill(signal)
-        await judge(program, gotIn, signalledMs)
+      await worker.waitForLine('working')
+      await withWaiter(path, async (acquiredAt) => {
+        const signalledAtMs = Date.now()
+        worker.kill(signal)
+        await verify(worker, acquiredAt, signalledAtMs)
       })
     } finally {
-      program.kill('SIGKILL')
-      await program.exited
+      worker.kill('SIGKILL')
+      await worker.exited
     }
   })
 }
 
 export const processCases: ProcessCase[] = [
+  // These durations exceed the longest delay of `setTimeout`, 2^31 - 1 ms.
   ...[40 * DAY_MS, 100 * DAY_MS, 2 ** 31].map(
     (ms): ProcessCase => ({
-      title: `a ttl and a wait of ${ms} ms, in real time: no warning, no burst, nothing ends early`,
+      title: `a TTL and a wait of ${ms} ms cause no warning or burst of renewals, and do not end early`,
       naive: /TimeoutOverflowWarning/,
       async run(kind) {
-        const lines = await quietly(startProgram(kind, 'long', String(ms)))
-        check(lines.join() === 'held true, renewals 0', `it said: ${lines.join()}`)
+        const lines = await expectCleanExit(startProgram(kind, 'long', String(ms)))
+
+        check(lines.join() === 'held true, renewals 0', `unexpected output: ${lines.join()}`)
       },
     }),
   ),
   ...(['store down', 'replies lost', 'key deleted', 'listener throws', 'listener rejects'] as const).map(
     (fault): ProcessCase => ({
       title: `a background failure (${fault}) aborts the signal and does not crash the process`,
-      naive: /it ended with 1, and said: .*(down|the response was lost|the lock was lost|the listener failed)/s,
+      naive: /the program exited with 1, stderr: .*(down|the response was lost|the lock was lost|the listener failed)/s,
       async run(kind) {
-        const lines = await quietly(startProgram(kind, 'outage', fault), LOSS_WARNINGS)
+        const lines = await expectCleanExit(startProgram(kind, 'outage', fault), LOSS_WARNINGS)
+
         check(lines.filter((line) => line === 'lost').length >= 1, 'the signal did not abort')
-        check(lines.includes('again true') && lines.at(-1) === 'end', `it said: ${lines.join()}`)
+        check(lines.includes('again true') && lines.at(-1) === 'end', `unexpected output: ${lines.join()}`)
       },
     }),
   ),
   {
-    title: 'the event loop is blocked past the expiry: lost in the first turn after it, before a renewal is sent',
+    title: 'if the event loop is blocked past the expiry, the lease is lost in the next turn, and is not renewed',
     naive: /still held after the block/,
     async run(kind) {
-      const lines = await quietly(startProgram(kind, 'blocked'), LOSS_WARNINGS)
-      check(lines.includes('next granted'), 'the store did not let the next one in')
+      const lines = await expectCleanExit(startProgram(kind, 'blocked'), LOSS_WARNINGS)
+
+      check(lines.includes('next granted'), 'the store did not grant the key to the next holder')
       check(lines.includes('held false'), 'still held after the block')
-      check(lines.includes('aborted true'), 'the signal was not set in the first turn')
+      check(lines.includes('aborted true'), 'the signal did not abort in the first turn')
       check(lines.includes('renewals after the block 0'), 'a renewal was sent after the block')
-      check(lines.includes('error LEASE_LOST 42'), `the loss, or the value, did not reach the caller: ${lines.join()}`)
-      check(lines.at(-1) === 'holder next', "the release touched the next one's lease")
+      check(lines.includes('error LEASE_LOST 42'), `the caller got no LEASE_LOST with the value 42: ${lines.join()}`)
+      check(lines.at(-1) === 'holder next', "the release ended the next holder's lease")
     },
   },
   {
-    title: 'acquire, release, close: no timer is left, and the process ends by itself',
+    title: 'after acquire, release and close, no timer is left and the process exits by itself',
     naive: /left 1 timers/,
     async run(kind) {
-      const [said] = await quietly(startProgram(kind, 'ending', 'release'))
-      check(said === 'timers 0', `left ${said?.split(' ')[1]} timers`)
+      const [firstLine] = await expectCleanExit(startProgram(kind, 'ending', 'release'))
+
+      check(firstLine === 'timers 0', `left ${firstLine?.split(' ')[1]} timers`)
     },
   },
   {
-    title: '10,000 short leases with a ttl of an hour leave no timers',
+    title: '10,000 released leases with a TTL of an hour leave at most one timer',
     naive: /left 10000 timers/,
     async run(kind) {
-      const lines = await quietly(startProgram(kind, 'ending', 'many'))
+      const lines = await expectCleanExit(startProgram(kind, 'ending', 'many'))
+
       const timers = Number(lines[0]?.split(' ')[1])
       check(timers <= 1, `left ${timers} timers`)
     },
   },
   {
-    title: 'SIGTERM while work needs some time: the work ends under its lease before another process starts',
-    naive: /overlapped with its work/,
+    title: 'after SIGTERM, slow work finishes under its lease before another process gets the key',
+    naive: /before the work ended/,
     async run(kind) {
-      await shutDown(kind, 'slow', LONG_MS, 'SIGTERM', async (program, gotIn) => {
-        const [inMs, endedMs] = await Promise.all([gotIn, program.waitForLine('work ended')])
-        check(inMs >= endedMs, `another got in ${endedMs - inMs} ms before the end: it overlapped with its work`)
-        const { code, lines } = await program.exited
-        check(code === 0 && lines.includes('closed'), `it ended with ${code}: ${lines.join()}`)
+      await signalHolder(kind, 'slow', LONG_TTL_MS, 'SIGTERM', async (worker, acquiredAt) => {
+        const [acquiredAtMs, workEndedAtMs] = await Promise.all([acquiredAt, worker.waitForLine('work ended')])
+        check(
+          acquiredAtMs >= workEndedAtMs,
+          `the waiter got the key ${workEndedAtMs - acquiredAtMs} ms before the work ended`,
+        )
+
+        const { code, lines } = await worker.exited
+        check(code === 0 && lines.includes('closed'), `the worker exited with ${code}: ${lines.join()}`)
       })
     },
   },
   {
-    title:
-      'SIGTERM while work ignores the stop: close() names the key after the drain, and the lease is left to its ttl',
-    naive: /was released under work that still runs/,
+    title: 'if work ignores SIGTERM, close() rejects with the key after drainMs, and leaves the lease to expire',
+    naive: /released while its work was still running/,
     async run(kind) {
-      await shutDown(kind, 'never', 6_000, 'SIGTERM', async (program, gotIn, signalledMs) => {
-        let inMs = Number.NaN
-        gotIn.then(
+      await signalHolder(kind, 'never', 6_000, 'SIGTERM', async (worker, acquiredAt, signalledAtMs) => {
+        let acquiredAtMs = Number.NaN
+        acquiredAt.then(
           (atMs) => {
-            inMs = atMs
+            acquiredAtMs = atMs
           },
           () => {},
         )
-        await Promise.race([program.waitForLine('not closed'), program.waitForLine('closed')])
-        if (program.hasPrinted('closed')) fail('it was released under work that still runs')
-        const refusedMs = await program.waitForLine('not closed: DRAIN_TIMEOUT job')
-        check(refusedMs - signalledMs >= 900, 'the drain was cut short')
-        check(Number.isNaN(inMs), 'another got in during the drain')
-        // The process lives on, so the wait fails if the lease is still renewed.
-        await gotIn
-        check(inMs - refusedMs > 1_000, 'it was released')
-        check(!program.hasPrinted('work ended'), 'the work was to go on')
+
+        await Promise.race([worker.waitForLine('not closed'), worker.waitForLine('closed')])
+        if (worker.hasPrinted('closed')) fail('the lease was released while its work was still running')
+
+        const drainTimeoutAtMs = await worker.waitForLine('not closed: DRAIN_TIMEOUT job')
+        check(drainTimeoutAtMs - signalledAtMs >= 900, 'close() gave up before its drainMs of 1 s')
+        check(Number.isNaN(acquiredAtMs), 'the waiter got the key during the drain')
+
+        // The worker keeps running, so this wait would time out if it still renewed the lease.
+        await acquiredAt
+        check(acquiredAtMs - drainTimeoutAtMs > 1_000, 'the lease was released instead of left to expire')
+        check(!worker.hasPrinted('work ended'), 'the work ended, although this case needs it to keep running')
       })
     },
   },
@@ -173,38 +191,43 @@ export const processCases: ProcessCase[] = [
 /** Cases that the naive client may pass too. */
 export const holdfastOnlyProcessCases: Omit<ProcessCase, 'naive'>[] = [
   {
-    title: 'a pending wait keeps the process alive until it has its answer',
+    title: 'a pending wait keeps the process alive until it gets the lease',
     async run(kind) {
-      const said = (await quietly(startProgram(kind, 'ending', 'wait'))).at(-1)
-      check(said?.startsWith('token ') === true, 'it ended without an answer')
+      const lastLine = (await expectCleanExit(startProgram(kind, 'ending', 'wait'))).at(-1)
+
+      check(lastLine?.startsWith('token ') === true, 'the process exited before it got the lease')
     },
   },
   {
-    title: 'a forgotten lease keeps its process alive and is renewed',
+    title: 'a lease that is never released keeps its process alive and is renewed',
     async run(kind) {
       const program = startProgram(kind, 'ending', 'forget')
+
+      // The program prints this from an unref'd timer, once it has seen a renewal more than 1 s after the acquire.
       await program.waitForLine('holder held')
+
       program.kill('SIGKILL')
       await program.exited
     },
   },
   {
-    title: 'after SIGTERM of an idle holder, another process gets the key without waiting for the ttl',
+    title: 'after SIGTERM of an idle holder, another process gets the key without waiting for the TTL',
     async run(kind) {
-      await shutDown(kind, 'idle', LONG_MS, 'SIGTERM', async (program, gotIn) => {
-        await gotIn
-        check((await program.exited).code === 0, 'it did not end well')
+      await signalHolder(kind, 'idle', LONG_TTL_MS, 'SIGTERM', async (worker, acquiredAt) => {
+        await acquiredAt
+        check((await worker.exited).code === 0, 'the worker did not exit with 0')
       })
     },
   },
   {
-    title: 'SIGKILL: the lease is free after its ttl, not before',
+    title: 'after SIGKILL of a holder, another process has to wait for the key, and gets it once the lease expires',
     async run(kind) {
-      await shutDown(kind, 'idle', 6_000, 'SIGKILL', async (_, gotIn, killedMs) => {
-        const waitedMs = (await gotIn) - killedMs
-        check(waitedMs >= 500, `another got in ${waitedMs} ms after the kill`)
-        // Catches a lease that got the default ttl of 30 s.
-        check(waitedMs < 25_000, `another got in only ${waitedMs} ms after the kill`)
+      await signalHolder(kind, 'idle', 6_000, 'SIGKILL', async (_, acquiredAt, killedAtMs) => {
+        const waitedMs = (await acquiredAt) - killedAtMs
+
+        check(waitedMs >= 500, `the waiter got the key just ${waitedMs} ms after the kill`)
+        // Catches a lease that got the default TTL of 30 s.
+        check(waitedMs < 25_000, `the waiter needed ${waitedMs} ms after the kill`)
       })
     },
   },
