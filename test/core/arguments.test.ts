@@ -1,5 +1,5 @@
-// Plain JavaScript allows mistakes that the types prevent: strings for booleans and numbers, swapped arguments, or a TTL
-// for `renew`. Each must cause a warning or an error that explains the mistake.
+// Plain JavaScript allows mistakes that the types prevent: strings for booleans and numbers, swapped arguments, or
+// a TTL for `renew`. Each must cause a warning or an error that explains the mistake.
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import Database from 'libsql'

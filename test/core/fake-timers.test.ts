@@ -44,7 +44,7 @@ it("after an earlier test's fake timers are discarded, once() on a new store ren
   vi.clearAllTimers()
   await vi.advanceTimersByTimeAsync(1_000)
 
-  // The first call outlasts its TTL, so only renewals keep the retry from taking over.
+  // The first call outlasts its TTL, so the retry finds it in progress only if it has been renewed.
   const records = memoryRecords()
   const payment = createPendingWork<string>()
   const firstCall = once(records, options, payment.work)

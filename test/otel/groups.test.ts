@@ -1,13 +1,16 @@
-// The label `holdfast.group` contains no ids, and its values are limited.
+// Metrics count each key under a group, the label `holdfast.group`. Every group creates time series, so a group must
+// contain no id, and the number of groups is limited.
 import { afterEach, expect, it, vi } from 'vitest'
 import { MetricGroups } from '../../src/otel/groups.js'
 
 afterEach(() => vi.restoreAllMocks())
 
-const groupOf = (key: string, groups = new MetricGroups()): string =>
+const chooseLockGroup = (key: string, groups = new MetricGroups()): string =>
   groups.leaseAttributes(key, 'lease')['holdfast.group']
-/** A different word of letters for each number. */
-const word = (number: number): string => String(number).replace(/\d/g, (digit) => 'ghijklmnop'.charAt(Number(digit)))
+
+/** A different word for each number. It uses no digits and no hex letters, so it is not recognized as an id. */
+const uniqueWord = (number: number): string =>
+  String(number).replace(/\d/g, (digit) => 'ghijklmnop'.charAt(Number(digit)))
 
 it.each([
   ['invoice:42', 'invoice'],
@@ -29,27 +32,35 @@ it.each([
   ['i18n-sync', 'i18n-sync'],
   ['oauth2/refresh', 'oauth2'],
 ])('the lock %s is counted under %s', (key, group) => {
-  expect(groupOf(key)).toBe(group)
+  expect(chooseLockGroup(key)).toBe(group)
 })
 
-it('after ten keys with the same first word, further keys are counted under that word', () => {
+it('after ten keys with the same first word, additional keys are counted under that word', () => {
   const groups = new MetricGroups()
-  const names = Array.from({ length: 300 }, (_, i) => groupOf(`signup-${word(i)}`, groups))
-  expect(new Set(names).size).toBe(11)
-  expect(names.at(-1)).toBe('signup')
-  expect(groupOf('signup-g', groups)).toBe('signup-g')
+
+  const groupNames = Array.from({ length: 300 }, (_, i) => chooseLockGroup(`signup-${uniqueWord(i)}`, groups))
+
+  expect(new Set(groupNames).size).toBe(11) // the first ten keys, and `signup`
+  expect(groupNames.at(-1)).toBe('signup')
+  // The first key keeps its own group.
+  expect(chooseLockGroup('signup-g', groups)).toBe('signup-g')
 })
 
-it('keys without a prefix leave groups for other keys, and one warning says how to name keys', () => {
-  const printed = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
+it('keys without a prefix cannot use up all groups, and reaching a limit prints one warning on how to name keys', () => {
+  const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
   const groups = new MetricGroups()
-  const plain = Array.from({ length: 200 }, (_, i) => groupOf(word(i), groups))
-  expect(groupOf('payout:1', groups)).toBe('payout')
-  const prefixed = Array.from({ length: 200 }, (_, i) => groupOf(`${word(i)}:1`, groups))
-  expect(new Set([...plain, 'payout', ...prefixed]).size).toBe(101)
-  expect(prefixed.at(-1)).toBe('other')
+
+  const unprefixedGroups = Array.from({ length: 200 }, (_, i) => chooseLockGroup(uniqueWord(i), groups))
+  expect(chooseLockGroup('payout:1', groups)).toBe('payout')
+
+  const prefixedGroups = Array.from({ length: 200 }, (_, i) => chooseLockGroup(`${uniqueWord(i)}:1`, groups))
+  expect(new Set([...unprefixedGroups, 'payout', ...prefixedGroups]).size).toBe(101) // 100, and `other`
+  expect(prefixedGroups.at(-1)).toBe('other')
+
+  // Elections have a separate limit, and keep their whole name.
   expect(groups.leaseAttributes('mailer-7', 'leader')['holdfast.group']).toBe('mailer-7')
-  expect(printed.mock.calls).toMatchObject([
+
+  expect(emitWarning.mock.calls).toMatchObject([
     [expect.stringContaining('after a colon'), { code: 'HOLDFAST_TOO_MANY_GROUPS' }],
   ])
 })

@@ -1,5 +1,5 @@
-// Runs the Prometheus program of docs/guides/operations.md with two majors of the OpenTelemetry SDK, whose exporters have
-// different defaults, and scrapes it.
+// Runs the Prometheus program of docs/guides/operations.md with two major versions of the OpenTelemetry SDK, whose
+// exporters have different defaults, and scrapes it.
 import { once } from 'node:events'
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'

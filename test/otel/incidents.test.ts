@@ -1,5 +1,5 @@
-// What a newly opened page, `holdfast check` and the shipped alerts say about each incident. Simulated processes play
-// the incident in virtual time, and their metrics go through the Prometheus exporter to `promtool`.
+// The web UI, `holdfast check` and the shipped alerts must agree about each incident. Simulated processes play the
+// incident in virtual time, and their metrics go through the Prometheus exporter to `promtool`.
 import { metrics } from '@opentelemetry/api'
 import { PrometheusExporter, PrometheusSerializer } from '@opentelemetry/exporter-prometheus'
 import { MeterProvider } from '@opentelemetry/sdk-metrics'
@@ -28,104 +28,119 @@ import { waitUntil } from '../servers/waiting.js'
 import { Cluster, type Node, untilAborted } from '../tasks/cluster.js'
 import { findFiringAlerts } from './promtool.js'
 
-// The command gets the simulated store instead of opening a URL.
+// The CLI gets the simulated store instead of opening a URL.
 vi.mock('../../src/cli/connect.js', async (original) => ({ ...(await original<object>()), connectAs: vi.fn() }))
 
-const MINUTE = 60_000
-const SCRAPE_MS = 30_000
+const MINUTE_MS = 60_000
+const SCRAPE_INTERVAL_MS = 30_000
 
 /** The processes of an application. One exporter serves the metrics of all that are alive. */
 class Fleet extends Cluster {
   readonly network = faultyStore(this.store, { clock: this.clock })
-  readonly #reader = new PrometheusExporter({ preventServerStart: true })
-  readonly #series = new Map<string, string[]>()
-  readonly #readables = new Map<Node, unknown[]>()
-  #scrapes = 0
+  readonly #exporter = new PrometheusExporter({ preventServerStart: true })
+  /** The value of each series at each scrape. A scrape that did not see the series leaves a hole in its array. */
+  readonly #samplesBySeries = new Map<string, string[]>()
+  readonly #metricSourcesByNode = new Map<Node, unknown[]>()
+  #scrapeCount = 0
 
   constructor() {
     super()
     this.store = this.network
+
+    // Code that takes no `clock` option must run in virtual time too.
     const realClock = { ...systemClock }
     onTestFinished(() => void Object.assign(systemClock, realClock))
     Object.assign(systemClock, this.clock)
+
+    // Metrics are global, so those of the previous test are discarded.
     metrics.disable()
-    metrics.setGlobalMeterProvider(new MeterProvider({ readers: [this.#reader] }))
+    metrics.setGlobalMeterProvider(new MeterProvider({ readers: [this.#exporter] }))
     telemetry.readables.clear()
     telemetry.sets = []
     telemetry.observer = new OtelObserver()
   }
 
-  launch(begin: (leases: LeaseClient) => unknown): Node {
-    const before = telemetry.readables.size
+  /** Starts a process that runs `main`. */
+  launch(main: (leases: LeaseClient) => unknown): Node {
+    const earlierSourceCount = telemetry.readables.size
     const node = this.start()
-    begin(node.leases)
-    this.#readables.set(node, [...telemetry.readables].slice(before))
+    main(node.leases)
+    this.#metricSourcesByNode.set(node, [...telemetry.readables].slice(earlierSourceCount))
     return node
   }
 
+  /** Crashes a process, which then reports no more readings. */
   kill(node: Node): void {
     node.process.crash()
-    for (const readable of this.#readables.get(node) ?? []) telemetry.readables.delete(readable as never)
+    for (const source of this.#metricSourcesByNode.get(node) ?? []) telemetry.readables.delete(source as never)
   }
 
-  every(ms: number, call: () => unknown): void {
+  callEvery(ms: number, call: () => unknown): void {
     this.clock.setTimer(ms, () => {
       Promise.resolve(call()).catch(() => {})
-      this.every(ms, call)
+      this.callEvery(ms, call)
     })
   }
 
-  /** Without `isScraped`, the series disappear, as they do when the last process has exited. */
-  async pass(minutes: number, isScraped = true): Promise<void> {
-    for (let left = (minutes * MINUTE) / SCRAPE_MS; left > 0; left--, this.#scrapes++) {
-      await this.advance(SCRAPE_MS)
-      const text = isScraped ? new PrometheusSerializer().serialize((await this.#reader.collect()).resourceMetrics) : ''
+  /** Advances time, and scrapes. With `isScraped: false`, the series disappear, as when the last process has exited. */
+  async runMinutes(minutes: number, { isScraped = true } = {}): Promise<void> {
+    for (let left = (minutes * MINUTE_MS) / SCRAPE_INTERVAL_MS; left > 0; left--, this.#scrapeCount++) {
+      await this.advance(SCRAPE_INTERVAL_MS)
+
+      const text = isScraped
+        ? new PrometheusSerializer().serialize((await this.#exporter.collect()).resourceMetrics)
+        : ''
       for (const [, name = '', value = ''] of text.matchAll(/^(holdfast.*\}) (\S+)/gm)) {
-        const values = this.#series.get(name) ?? []
-        values[this.#scrapes] = value
-        this.#series.set(name, values)
+        const samples = this.#samplesBySeries.get(name) ?? []
+        samples[this.#scrapeCount] = value
+        this.#samplesBySeries.set(name, samples)
       }
     }
   }
 
   /** The latest values of a metric, by group. */
-  valuesOf(metric: string, label = ''): Record<string, unknown> {
-    const series = [...this.#series].filter(([name]) => name.startsWith(`${metric}{`) && name.includes(label))
-    return Object.fromEntries(series.map(([name, values]) => [/group="(.*?)"/.exec(name)?.[1], values.at(-1)]))
+  latestValues(metric: string, label = ''): Record<string, unknown> {
+    const series = [...this.#samplesBySeries].filter(([name]) => name.startsWith(`${metric}{`) && name.includes(label))
+    return Object.fromEntries(series.map(([name, samples]) => [/group="(.*?)"/.exec(name)?.[1], samples.at(-1)]))
   }
 
-  /** The alerts that fire now. With `isEver`, those that have fired at any time. */
-  alerts(isEver: boolean): string[] {
-    const series = Array.from(this.#series, ([name, values]) => [
+  /** The alerts that are firing now. With `includePast`, those that have fired at any time. */
+  evaluateAlerts({ includePast }: { includePast: boolean }): string[] {
+    // For promtool, `_` is a missing sample, and `stale` ends a series.
+    const series = Array.from(this.#samplesBySeries, ([name, samples]) => [
       name,
-      `${Array.from(values, (v) => v ?? '_').join(' ')} stale`,
+      `${Array.from(samples, (sample) => sample ?? '_').join(' ')} stale`,
     ])
-    const minutes = Math.floor(((this.#scrapes - 1) * SCRAPE_MS) / MINUTE)
+    const minutes = Math.floor(((this.#scrapeCount - 1) * SCRAPE_INTERVAL_MS) / MINUTE_MS)
+
     const fired = findFiringAlerts(Object.fromEntries(series), minutes, {
-      sinceMinutes: isEver ? minutes : 0,
-      interval: `${SCRAPE_MS}ms`,
+      sinceMinutes: includePast ? minutes : 0,
+      interval: `${SCRAPE_INTERVAL_MS}ms`,
     })
     return fired.map(({ alertname, holdfast_group }) => `${alertname} ${holdfast_group ?? ''}`.trim()).sort()
   }
 
-  /** The problems on a page that is opened now, and then stays open for `ms`. */
-  async page(ms: number): Promise<string[]> {
+  /** Opens the web UI, polls it for `openForMs`, and returns the problems that it then shows. */
+  async readWebUiProblems(openForMs: number): Promise<string[]> {
     const ui = createUi({ leases: this.start().leases })
-    const ask = async () => (await ui.fetch(new Request('http://localhost/?data=list'))).json()
-    for (const endMs = this.clock.monoMs() + ms; this.clock.monoMs() < endMs; await this.advance(2_000))
-      await this.advanceUntilSettled(ask())
-    return namesOf(await this.advanceUntilSettled(ask()))
+    const poll = async () => (await ui.fetch(new Request('http://localhost/?data=list'))).json()
+
+    for (const endMs = this.clock.monoMs() + openForMs; this.clock.monoMs() < endMs; await this.advance(2_000))
+      await this.advanceUntilSettled(poll())
+    return listProblems(await this.advanceUntilSettled(poll()))
   }
 
-  async check(): Promise<{ problems: string[]; exitCode: unknown }> {
+  /** Runs `holdfast check --json` in this process. */
+  async runCheckCommand(): Promise<{ problems: string[]; exitCode: unknown }> {
     const store = { ...this.start().network, close: async () => {} }
     vi.mocked(connectAs).mockResolvedValue({ store, shown: 'memory' } as never)
     const program = new Command()
     addCheck(program)
     const write = vi.spyOn(process.stdout, 'write').mockReturnValue(true)
+
     try {
       await this.advanceUntilSettled(program.parseAsync(['check', '--json'], { from: 'user' }))
-      return { problems: namesOf(JSON.parse(String(write.mock.lastCall?.[0]))), exitCode: process.exitCode ?? 0 }
+      return { problems: listProblems(JSON.parse(String(write.mock.lastCall?.[0]))), exitCode: process.exitCode ?? 0 }
     } finally {
       write.mockRestore()
       process.exitCode = undefined
@@ -133,37 +148,40 @@ class Fleet extends Cluster {
   }
 }
 
-const namesOf = (answer: unknown): string[] =>
-  (answer as { problems: { name: string; key: string }[] }).problems.map(({ name, key }) => `${name} ${key}`.trim())
+/** Returns `NAME KEY` for each problem in the JSON of the web UI or the CLI. */
+const listProblems = (json: unknown): string[] =>
+  (json as { problems: { name: string; key: string }[] }).problems.map(({ name, key }) => `${name} ${key}`.trim())
 
-const forever = (): Promise<never> => new Promise(() => {})
-const failing = (): Promise<never> => Promise.reject(new Error('no such table'))
+const hang = (): Promise<never> => new Promise(() => {})
+const fail = (): Promise<never> => Promise.reject(new Error('no such table'))
 
-function everyTask(leases: LeaseClient): void {
-  leases.schedule('billing', MINUTE, () => {})
+function startAllTaskKinds(leases: LeaseClient): void {
+  leases.schedule('billing', MINUTE_MS, () => {})
   leases.elect('mailer', untilAborted)
   leases.partition('orders', { count: 2 }, untilAborted)
 }
 
-/** Two processes do the same for ten minutes. */
-const inTwo = (begin: (leases: LeaseClient) => unknown) => (fleet: Fleet) => {
-  fleet.launch(begin)
-  fleet.launch(begin)
-  return fleet.pass(10)
+/** Two processes run `main` for ten minutes. */
+const inTwoProcesses = (main: (leases: LeaseClient) => unknown) => (fleet: Fleet) => {
+  fleet.launch(main)
+  fleet.launch(main)
+  return fleet.runMinutes(10)
 }
 
 /** The only worker stops after two minutes, and the next one starts `gapMs` later. */
-const restart = (when: Schedule, options: ScheduleOptions, gapMs: number) => async (fleet: Fleet) => {
-  const launch = () => fleet.launch((leases) => leases.schedule('billing', when, options, () => {}))
+const restartOnlyWorker = (schedule: Schedule, options: ScheduleOptions, gapMs: number) => async (fleet: Fleet) => {
+  const launch = () => fleet.launch((leases) => leases.schedule('billing', schedule, options, () => {}))
   const worker = launch()
-  await fleet.pass(2)
+  await fleet.runMinutes(2)
+
   await fleet.advanceUntilSettled(worker.leases.close())
   await fleet.advance(gapMs)
+
   launch()
-  await fleet.pass(8)
+  await fleet.runMinutes(8)
 }
 
-/** A client whose server has stopped. It is made in real time, before a fleet replaces the system clock. */
+/** A client whose server has stopped. It is created in real time, before a fleet replaces the system clock. */
 let deadRedis: Redis
 beforeAll(async () => {
   const server = await RedisServer.start()
@@ -175,151 +193,163 @@ beforeAll(async () => {
 interface Incident {
   readonly title: string
   play(fleet: Fleet): Promise<void>
-  /** What the web UI and the CLI say. */
+  /** The problems that both the web UI and the CLI must show, as `NAME KEY`. */
   readonly problems: readonly string[]
+  /** The alerts that must be firing at the end, as `NAME GROUP`. If there are none, no alert may ever have fired. */
   readonly alerts: readonly string[]
-  /** How long the web UI may need. By default its first response counts. */
-  readonly pageMs?: number
+  /** How long the web UI may need to show the problems. By default, its first response must have them. */
+  readonly webUiWaitMs?: number
 }
 
+/** Each incident starts at midnight, so the cron expression `1 * * * *` is first due after one minute. */
 const INCIDENTS: Incident[] = [
   {
     title: 'a failing job',
-    play: inTwo((leases) => leases.schedule('billing', MINUTE, failing)),
+    play: inTwoProcesses((leases) => leases.schedule('billing', MINUTE_MS, fail)),
     problems: ['Run failed billing'],
     alerts: ['HoldfastRunFailed billing'],
   },
   {
     title: 'a job whose attempts all fail, every other minute',
-    play: inTwo((leases) =>
-      leases.schedule('billing', 2 * MINUTE, { retryFailed: fixed({ delayMs: 20_000, maxAttempts: 3 }) }, failing),
+    play: inTwoProcesses((leases) =>
+      leases.schedule('billing', 2 * MINUTE_MS, { retryFailed: fixed({ delayMs: 20_000, maxAttempts: 3 }) }, fail),
     ),
     problems: ['Run failed billing'],
     alerts: ['HoldfastRunFailed billing'],
   },
   {
-    title: 'one failing entry among 120 of a set, beside a paused one',
+    title: 'a schedule set of 120 entries, with one failing and one paused',
     async play(fleet) {
       const list = () => Array.from({ length: 120 }, (_, id) => ({ id, cron: '1 * * * *' }))
-      const { leases } = fleet.launch((each) =>
-        scheduleEach(each, 'sync', { list, limit: 3 }, ({ id }) => id === 119 && failing()),
+      const { leases } = fleet.launch((client) =>
+        scheduleEach(client, 'sync', { list, limit: 3 }, ({ id }) => id === 119 && fail()),
       )
-      await fleet.pass(0.5)
+      await fleet.runMinutes(0.5)
+
       await fleet.advanceUntilSettled((leases as OperatorClient).pause('sync:0'))
-      await fleet.pass(8)
-      expect(fleet.valuesOf('holdfast_schedule_paused')).toEqual({ sync: '0' })
-      expect(fleet.valuesOf('holdfast_task_active')).toEqual({ sync: '120' })
-      expect(fleet.valuesOf('holdfast_lease_hold_duration_count')).toEqual({ sync: expect.any(String) })
+      await fleet.runMinutes(8)
+
+      expect(fleet.latestValues('holdfast_schedule_paused')).toEqual({ sync: '0' })
+      expect(fleet.latestValues('holdfast_task_active')).toEqual({ sync: '120' })
+      expect(fleet.latestValues('holdfast_lease_hold_duration_count')).toEqual({ sync: expect.any(String) })
     },
     problems: ['Run failed sync:119'],
     alerts: ['HoldfastRunFailed sync'],
   },
   {
-    title: 'a set whose runs wait ten minutes for its permit',
+    title: 'a schedule set whose runs wait ten minutes for its only permit',
     async play(fleet) {
       const list = () => [1, 2, 3].map((id) => ({ id, cron: '1 * * * *' }))
       for (let count = 0; count < 2; count++)
-        fleet.launch((leases) => scheduleEach(leases, 'sync', { list, limit: 1 }, forever))
-      await fleet.pass(18)
-      expect(fleet.valuesOf('holdfast_lease_held')).toEqual({ sync: '1' })
+        fleet.launch((leases) => scheduleEach(leases, 'sync', { list, limit: 1 }, hang))
+      await fleet.runMinutes(18)
+
+      expect(fleet.latestValues('holdfast_lease_held')).toEqual({ sync: '1' })
     },
     problems: [],
     alerts: [],
   },
   {
-    title: 'a set whose last entry is removed',
+    title: 'a schedule set whose last entry is removed',
     async play(fleet) {
       const rows = [{ id: 1, cron: '* * * * *' }]
       fleet.launch((leases) => scheduleEach(leases, 'sync', { list: () => rows }, () => {}))
-      await fleet.pass(2)
+      await fleet.runMinutes(2)
+
       rows.pop()
-      await fleet.pass(8)
+      await fleet.runMinutes(8)
     },
     problems: [],
     alerts: [],
   },
   {
-    title: 'a set whose list fails since a deploy',
+    title: 'a schedule set whose list() has failed since a deploy',
     async play(fleet) {
-      const old = fleet.launch((leases) =>
+      const oldWorker = fleet.launch((leases) =>
         scheduleEach(leases, 'sync', { list: () => [{ id: 1, cron: '* * * * *' }] }, () => {}),
       )
-      await fleet.pass(2)
-      await fleet.advanceUntilSettled(old.leases.close())
-      fleet.launch((leases) => scheduleEach(leases, 'sync', { list: failing }, () => {}))
-      await fleet.pass(7)
+      await fleet.runMinutes(2)
+
+      await fleet.advanceUntilSettled(oldWorker.leases.close())
+      fleet.launch((leases) => scheduleEach(leases, 'sync', { list: fail }, () => {}))
+      await fleet.runMinutes(7)
     },
     problems: ['List broken sync', 'Run missed sync:1'],
     alerts: ['HoldfastListBroken sync', 'HoldfastNoWorker sync'],
   },
   {
-    title: 'a set whose rows are doubled by a join',
+    title: 'a schedule set whose rows are duplicated by a join',
     async play(fleet) {
       const rows = [1, 2].map((id) => ({ id, cron: '@daily' }))
       fleet.launch((leases) => scheduleEach(leases, 'sync', { list: () => [...rows, ...rows] }, () => {}))
-      await fleet.pass(7)
+      await fleet.runMinutes(7)
     },
     problems: ['List broken sync'],
     alerts: ['HoldfastListBroken sync'],
   },
   {
-    title: 'a set with an invalid row that a deploy mends',
+    title: 'a schedule set with an invalid row that a deploy fixes',
     async play(fleet) {
       const launch = (cron: string) =>
         fleet.launch((leases) => scheduleEach(leases, 'sync', { list: () => [{ id: 1, cron }] }, () => {}))
-      const old = launch('at noon')
-      await fleet.pass(1)
-      await fleet.advanceUntilSettled(old.leases.close())
+      const oldWorker = launch('at noon')
+      await fleet.runMinutes(1)
+
+      await fleet.advanceUntilSettled(oldWorker.leases.close())
       launch('@daily')
-      await fleet.pass(7)
+      await fleet.runMinutes(7)
     },
     problems: [],
     alerts: [],
   },
   {
-    // No wait reaches the hour after which the web UI and the CLI show it.
-    title: 'a set that skips runs for want of a permit, while others succeed',
+    // The web UI and the CLI report a wait for a permit only after an hour, and no wait here is that long.
+    title: 'a schedule set that skips some runs because no permit is free',
     async play(fleet) {
       const list = () => [1, 2, 3].map((id) => ({ id, cron: '*/2 * * * *' }))
-      const work = () => new Promise<void>((done) => fleet.clock.setTimer(100_000, done))
+      // Three runs of 100 s each share one permit, and are due every 120 s.
+      const work = () => new Promise<void>((resolve) => fleet.clock.setTimer(100_000, resolve))
       fleet.launch((leases) => scheduleEach(leases, 'sync', { list, limit: 1 }, work))
-      await fleet.pass(1)
-      expect(fleet.valuesOf('holdfast_schedule_permit_skips_total')).toEqual({ sync: '0' })
-      await fleet.pass(10)
-      const { length } = fleet.events('run-skipped').filter(({ because }) => because === 'too-late')
-      expect(fleet.valuesOf('holdfast_schedule_permit_skips_total')).toEqual({ sync: String(length) })
-      expect(fleet.valuesOf('holdfast_schedule_skips_total', 'too-late')).toEqual({ sync: String(length) })
-      // An entry whose next time passes during its own run shows as missed until that run ends.
-      await fleet.advanceUntil(() => fleet.time.nowMs % (2 * MINUTE) < MINUTE)
+      await fleet.runMinutes(1)
+      expect(fleet.latestValues('holdfast_schedule_permit_skips_total')).toEqual({ sync: '0' })
+
+      await fleet.runMinutes(10)
+      const { length: skipCount } = fleet.events('run-skipped').filter(({ because }) => because === 'too-late')
+      expect(fleet.latestValues('holdfast_schedule_permit_skips_total')).toEqual({ sync: String(skipCount) })
+      expect(fleet.latestValues('holdfast_schedule_skips_total', 'too-late')).toEqual({ sync: String(skipCount) })
+
+      // An entry whose next scheduled run falls due during its own run shows as missed until that run ends.
+      await fleet.advanceUntil(() => fleet.time.nowMs % (2 * MINUTE_MS) < MINUTE_MS)
     },
     problems: [],
     alerts: ['HoldfastRunMissed sync'],
   },
   {
     title: 'a hung job',
-    play: inTwo((leases) => leases.schedule('billing', MINUTE, forever)),
+    play: inTwoProcesses((leases) => leases.schedule('billing', MINUTE_MS, hang)),
     problems: ['Run missed billing'],
     alerts: ['HoldfastRunMissed billing'],
   },
   {
-    title: 'no worker',
+    title: 'tasks whose only worker has stopped',
     async play(fleet) {
-      const worker = fleet.launch(everyTask)
-      await fleet.pass(2)
+      const worker = fleet.launch(startAllTaskKinds)
+      await fleet.runMinutes(2)
+
       await fleet.advanceUntilSettled(worker.leases.close())
-      await fleet.pass(7, false)
+      await fleet.runMinutes(7, { isScraped: false })
     },
     problems: ['No leader mailer', 'No owner orders', 'Run missed billing'],
     alerts: ['HoldfastNoWorker billing', 'HoldfastNoWorker mailer', 'HoldfastNoWorker orders'],
   },
   {
-    title: 'a job that shutdowns keep from finishing',
+    title: 'a job that is interrupted by a shutdown at every attempt',
     async play(fleet) {
-      const work = (leases: LeaseClient) =>
+      const scheduleExport = (leases: LeaseClient) =>
         leases.schedule('export', '1 0 * * *', { restartInterrupted: true }, untilAborted)
       for (let starts = 0; starts < 14; starts++) {
-        const worker = fleet.launch(work)
-        await fleet.pass(2)
+        const worker = fleet.launch(scheduleExport)
+        await fleet.runMinutes(2)
         await fleet.advanceUntilSettled(worker.leases.close())
       }
     },
@@ -329,54 +359,59 @@ const INCIDENTS: Incident[] = [
   {
     title: 'a resumed job without a worker',
     async play(fleet) {
-      const worker = fleet.launch((leases) => leases.schedule('billing', MINUTE, () => {}))
+      const worker = fleet.launch((leases) => leases.schedule('billing', MINUTE_MS, () => {}))
       const operator = fleet.start().leases as OperatorClient
-      await fleet.pass(1)
+      await fleet.runMinutes(1)
+
       await fleet.advanceUntilSettled(operator.pause('billing'))
-      await fleet.pass(3)
+      await fleet.runMinutes(3)
+
       await fleet.advanceUntilSettled(worker.leases.close())
       await fleet.advanceUntilSettled(operator.resume('billing'))
-      await fleet.pass(7, false)
+      await fleet.runMinutes(7, { isScraped: false })
     },
     problems: ['Run missed billing'],
     alerts: ['HoldfastNoWorker billing'],
   },
   {
-    title: 'a nightly run that was skipped for good',
-    play: restart('3 0 * * *', { maxLateMs: 10_000 }, 2 * MINUTE),
+    title: 'a nightly run that was skipped and will not be repeated',
+    play: restartOnlyWorker('3 0 * * *', { maxLateMs: 10_000 }, 2 * MINUTE_MS),
     problems: ['Run missed billing'],
     alerts: ['HoldfastRunMissed billing'],
   },
   {
     title: 'a short restart of the only worker of a frequent job',
-    play: restart(10_000, {}, 25_000),
+    play: restartOnlyWorker(10_000, {}, 25_000),
     problems: [],
     alerts: [],
   },
   {
-    // The page and the command show the present, in which the job runs again. Only the alert looks back.
-    title: 'an outage of the only worker of a frequent job, after it has ended',
+    // The web UI and the CLI show the current state, in which the job runs again. Only the alert covers the past.
+    title: 'a past outage of the only worker of a frequent job',
     async play(fleet) {
       const launch = () => fleet.launch((leases) => leases.schedule('billing', 10_000, () => {}))
       const worker = launch()
-      await fleet.pass(2)
+      await fleet.runMinutes(2)
+
       await fleet.advanceUntilSettled(worker.leases.close())
-      await fleet.pass(3, false)
+      await fleet.runMinutes(3, { isScraped: false })
+
       launch()
-      await fleet.pass(8)
+      await fleet.runMinutes(8)
     },
     problems: [],
     alerts: ['HoldfastRunMissed billing'],
   },
   {
     title: 'a leader that throws',
-    play: inTwo((leases) => leases.elect('mailer', failing)),
+    play: inTwoProcesses((leases) => leases.elect('mailer', fail)),
     problems: ['No leader mailer'],
     alerts: ['HoldfastNoLeader mailer'],
   },
   {
     title: 'a leader that is killed again and again',
     async play(fleet) {
+      // Each leader is killed 20 s into its term, and a new candidate replaces it.
       const launch = (): void => {
         const node = fleet.launch((leases) =>
           leases.elect('mailer', (lease) => {
@@ -385,32 +420,34 @@ const INCIDENTS: Incident[] = [
           }),
         )
       }
+
       launch()
       launch()
-      await fleet.pass(10)
+      await fleet.runMinutes(10)
     },
     problems: ['Leader keeps changing mailer'],
     alerts: ['HoldfastLeaderKeepsChanging mailer'],
   },
   {
-    title: 'an only candidate that never lives to its second scrape',
+    title: 'a single candidate that is always killed before its second scrape',
     async play(fleet) {
       for (let starts = 0; starts < 9; starts++) {
         const node = fleet.launch((leases) => leases.elect('mailer', untilAborted))
-        await fleet.pass(0.5)
+        await fleet.runMinutes(0.5)
         fleet.kill(node)
-        await fleet.pass(1, false)
+        await fleet.runMinutes(1, { isScraped: false })
       }
+
       fleet.launch((leases) => leases.elect('mailer', untilAborted))
-      await fleet.pass(0.5)
+      await fleet.runMinutes(0.5)
     },
     problems: ['Leader keeps changing mailer'],
     alerts: ['HoldfastLeaderKeepsChanging mailer'],
   },
   {
     title: 'a partition without an owner',
-    play: inTwo((leases) =>
-      leases.partition('orders', { count: 4 }, (lease) => (lease.partition === 3 ? failing() : untilAborted(lease))),
+    play: inTwoProcesses((leases) =>
+      leases.partition('orders', { count: 4 }, (lease) => (lease.partition === 3 ? fail() : untilAborted(lease))),
     ),
     problems: ['No owner orders'],
     alerts: ['HoldfastNoOwner orders'],
@@ -419,65 +456,72 @@ const INCIDENTS: Incident[] = [
     title: 'a stuck key among busy ones',
     async play(fleet) {
       let id = 100
-      fleet.launch((leases) => leases.hold('account:7', forever))
+      fleet.launch((leases) => leases.hold('account:7', hang))
       fleet.launch((leases) => {
-        fleet.every(30_000, () => leases.hold('account:7', () => {}))
-        fleet.every(1_000, () => leases.hold(`account:${id++}`, () => {}))
+        fleet.callEvery(30_000, () => leases.hold('account:7', () => {}))
+        fleet.callEvery(1_000, () => leases.hold(`account:${id++}`, () => {}))
       })
-      await fleet.pass(18)
+      await fleet.runMinutes(18)
     },
     problems: ['Key stuck account:7'],
     alerts: ['HoldfastKeyStuck account'],
-    pageMs: 30_000,
+    webUiWaitMs: 30_000,
   },
   {
-    title: 'the store down',
+    title: 'a store that is down',
     async play(fleet) {
-      fleet.launch(everyTask)
-      await fleet.pass(2)
+      fleet.launch(startAllTaskKinds)
+      await fleet.runMinutes(2)
+
       fleet.network.hang()
-      await fleet.pass(10)
+      await fleet.runMinutes(10)
     },
     problems: ['Store down'],
     alerts: ['HoldfastStoreDown'],
-    pageMs: 10_000,
+    webUiWaitMs: 10_000,
   },
   {
-    title: 'the cache down',
+    title: 'a cache whose Redis is down',
     async play(fleet) {
       const cache = createCache({ store: redisCacheStore(deadRedis), clock: fleet.clock, onEvent() {} })
       const users = cache.namespace('users', { load: (id: number) => id })
-      fleet.every(5_000, () => users.get(1))
-      await fleet.pass(6)
+      fleet.callEvery(5_000, () => users.get(1))
+      await fleet.runMinutes(6)
     },
     problems: [],
     alerts: ['HoldfastCacheDown'],
   },
   {
-    title: 'a healthy deploy',
+    title: 'a healthy rolling deploy',
     async play(fleet) {
-      const old = Array.from({ length: 7 }, () => fleet.launch(everyTask))
-      await fleet.pass(1)
-      for (const node of old) {
-        fleet.launch(everyTask)
+      const oldWorkers = Array.from({ length: 7 }, () => fleet.launch(startAllTaskKinds))
+      await fleet.runMinutes(1)
+
+      for (const node of oldWorkers) {
+        fleet.launch(startAllTaskKinds)
         await fleet.advanceUntilSettled(node.leases.close())
-        await fleet.pass(0.5)
+        await fleet.runMinutes(0.5)
       }
-      await fleet.pass(6)
+      await fleet.runMinutes(6)
     },
     problems: [],
     alerts: [],
   },
 ]
 
-it.each(INCIDENTS)('the web UI, the CLI and the alerts agree on $title', async (incident) => {
-  const { play, problems, alerts, pageMs = 0 } = incident
+// Vitest would truncate `$title`, but not `%s`.
+const titledIncidents = INCIDENTS.map((incident) => [incident.title, incident] as const)
+
+it.each(titledIncidents)('the web UI, the CLI and the alerts agree on %s', async (_, incident) => {
+  const { play, problems, alerts, webUiWaitMs = 0 } = incident
   const fleet = new Fleet()
+
   await play(fleet)
-  const fired = fleet.alerts(alerts.length === 0)
-  expect({ alerts: fired, page: await fleet.page(pageMs), check: await fleet.check() }).toEqual({
-    alerts,
-    page: problems,
-    check: { problems, exitCode: Math.sign(problems.length) },
-  })
+  const firedAlerts = fleet.evaluateAlerts({ includePast: alerts.length === 0 })
+  const webUiProblems = await fleet.readWebUiProblems(webUiWaitMs)
+  const checkResult = await fleet.runCheckCommand()
+
+  expect(firedAlerts, 'the alerts').toEqual(alerts)
+  expect(webUiProblems, 'the web UI').toEqual(problems)
+  expect(checkResult, 'holdfast check').toEqual({ problems, exitCode: problems.length > 0 ? 1 : 0 })
 })

@@ -1,4 +1,4 @@
-// Gives series to `promtool`, which evaluates the alerts as they are shipped.
+// Evaluates the shipped alert rules on given time series, with Prometheus' `promtool`.
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -8,7 +8,10 @@ import { programPath } from '../servers/programs.js'
 
 export const ALERT_RULES_PATH: string = fileURLToPath(new URL('../../monitoring/alerts.yaml', import.meta.url))
 
-/** The values of each series, in the notation of `promtool`. */
+/**
+ * The samples of each series, in the notation of `promtool`: `1x3` is `1 1 1 1`, `0+5x3` is `0 5 10 15`, `_x3` is three
+ * missing samples, and `stale` ends the series.
+ */
 export type Series = Record<string, string>
 
 /**
@@ -20,23 +23,25 @@ export function findFiringAlerts(
   minute: number,
   { sinceMinutes = 0, interval = '1m' } = {},
 ): Record<string, string>[] {
-  const alerts = 'ALERTS{alertstate="firing"}'
-  const expr = sinceMinutes === 0 ? alerts : `max_over_time(${alerts}[${sinceMinutes}m])`
+  const firing = 'ALERTS{alertstate="firing"}'
+  const expr = sinceMinutes === 0 ? firing : `max_over_time(${firing}[${sinceMinutes}m])`
   const test = {
     interval,
     input_series: Object.entries(series).map(([name, values]) => ({ series: name, values })),
     promql_expr_test: [{ expr, eval_time: `${minute}m`, exp_samples: [] }],
   }
+
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-rules-'))
   try {
     const file = join(folder, 'test.yaml')
     writeFileSync(file, JSON.stringify({ rule_files: [ALERT_RULES_PATH], tests: [test] }))
     const { status, stdout, stderr } = spawnSync(programPath('promtool'), ['test', 'rules', file], { encoding: 'utf8' })
-    const found = Array.from((stdout + stderr).matchAll(/\{[^{}]*alertname=[^{}]*\}/g), ([labels]) =>
+
+    const alerts = Array.from((stdout + stderr).matchAll(/\{[^{}]*alertname=[^{}]*\}/g), ([labels]) =>
       Object.fromEntries(Array.from(labels.matchAll(/(\w+)="([^"]*)"/g), ([, name, value]) => [name, value])),
     )
-    if (status !== 0 && found.length === 0) throw new Error(`promtool failed: ${stdout}${stderr}`)
-    return found
+    if (status !== 0 && alerts.length === 0) throw new Error(`promtool failed: ${stdout}${stderr}`)
+    return alerts
   } finally {
     rmSync(folder, { recursive: true })
   }

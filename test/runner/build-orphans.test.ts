@@ -1,3 +1,4 @@
+// The build deletes compiled files whose source no longer exists.
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'

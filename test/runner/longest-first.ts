@@ -5,11 +5,13 @@ import { relative } from 'node:path'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { ROOT } from './projects.js'
 
-/** The seconds of the long files; `npm test -- --full --record` writes them. */
-const SECONDS: Record<string, number> = JSON.parse(readFileSync(new URL('seconds.json', import.meta.url), 'utf8'))
+/** The duration of each long file. `npm test -- --full --record` updates the list. */
+const SECONDS_BY_FILE: Record<string, number> = JSON.parse(
+  readFileSync(new URL('seconds.json', import.meta.url), 'utf8'),
+)
 
 export class LongestFirst extends BaseSequencer {
-  /** Deals the sorted files out in turn, so that the shards take about equally long. */
+  /** Assigns the sorted files to the shards round-robin, so that the shards take about equally long. */
   override async shard(files: TestSpecification[]): Promise<TestSpecification[]> {
     const { index, count } = this.ctx.config.shard ?? { index: 1, count: 1 }
     // A MySQL suite is in two projects, and all machines must agree on the order of its two runs.
@@ -19,11 +21,11 @@ export class LongestFirst extends BaseSequencer {
 
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
     // Vitest keeps a shared worker, and the modules that it has imported, only if the next file can share it too.
-    const shares = ({ project }: TestSpecification) => Number(!project.config.isolate)
-    const seconds = ({ moduleId }: TestSpecification) => SECONDS[relative(ROOT, moduleId)] ?? 0
-    // The other files are mixed, because files of one kind would all need the processor at the same moments.
+    const sharesWorker = ({ project }: TestSpecification) => Number(!project.config.isolate)
+    const seconds = ({ moduleId }: TestSpecification) => SECONDS_BY_FILE[relative(ROOT, moduleId)] ?? 0
+    // The other files are shuffled, because files of one kind would all need the CPU at the same moments.
     const hash = ({ moduleId }: TestSpecification) =>
       createHash('sha256').update(relative(ROOT, moduleId)).digest().readUInt32BE()
-    return [...files].sort((a, b) => shares(a) - shares(b) || seconds(b) - seconds(a) || hash(a) - hash(b))
+    return [...files].sort((a, b) => sharesWorker(a) - sharesWorker(b) || seconds(b) - seconds(a) || hash(a) - hash(b))
   }
 }

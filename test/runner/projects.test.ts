@@ -1,4 +1,4 @@
-// A test file belongs to a project by what it imports.
+// Each test file is assigned to a Vitest project, based on its path and on the code that it loads.
 import { expect, it } from 'vitest'
 import { isSimulation, loads, projectOf, stripComments } from './projects.js'
 
@@ -20,12 +20,15 @@ it.each([
   expect(projectOf(file)).toBe(project)
 })
 
-it.each(['prisma-model', 'model', 'mutations', 'simulation-clock'])('a file named %s is no simulation', (name) => {
-  expect(isSimulation(`test/cache/${name}.test.ts`)).toBe(false)
-})
+it.each(['prisma-model', 'model', 'mutations', 'simulation-clock'])(
+  'a file named %s is not classified as a simulation',
+  (name) => {
+    expect(isSimulation(`test/cache/${name}.test.ts`)).toBe(false)
+  },
+)
 
-it('a word in a comment does not affect how a file is sorted', () => {
-  // This comment is the file's only mention of a hotel.
+it('a word in a comment does not affect how a file is classified', () => {
+  // This comment is the file's only mention of a hotel. The brackets keep the pattern from matching itself.
   const wordInComment = /h[o]tel/
 
   expect(loads('test/runner/projects.test.ts', wordInComment, /projects\.ts$/)).toBe(false)

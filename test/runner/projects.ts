@@ -1,4 +1,4 @@
-// Sorts test files into the projects of the test runner by what they import, so that a new file needs no entry anywhere.
+// Assigns each test file to a Vitest project based on what it imports, so that a new file needs no entry anywhere.
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -21,9 +21,11 @@ export type Project = (typeof PROJECTS)[number]
 
 export const ROOT: string = fileURLToPath(new URL('../..', import.meta.url))
 
-const FOLDERS = ['test', 'bench/test', 'spec']
+const TEST_FOLDERS = ['test', 'bench/test', 'spec']
+
 /** The modules of test/servers, except those that start no server. */
-const SERVER = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|skipping-clock|ports)\.ts$)/
+const SERVER_MODULE = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|skipping-clock|ports)\.ts$)/
+
 /** The conformance suite of each store that needs a server, with one client. */
 export const CONFORMANCE: readonly string[] = [
   ...['postgres', 'mysql', 'mongodb', 'redis', 'etcd', 'nats', 'kubernetes'].map(
@@ -35,9 +37,10 @@ export const SQL_FENCES: readonly string[] = [
   'test/stores/postgres/fence/fence.test.ts',
   'test/stores/mysql/fence/fence.test.ts',
 ]
+
 /**
- * Each store and feature on a real server, and the command. CI runs these and `SQL_FENCES` on the oldest supported Node,
- * so they need no package of test/clients.
+ * Each store and feature on a real server, and the CLI. CI runs these and `SQL_FENCES` on the oldest supported Node,
+ * so they must not need any package of test/clients.
  */
 export const ESSENTIALS: readonly string[] = [
   ...CONFORMANCE,
@@ -46,6 +49,7 @@ export const ESSENTIALS: readonly string[] = [
   'test/everyday/rolling-deploy.test.ts',
   'test/cli/run/run.test.ts',
 ]
+
 /**
  * These start dozens of processes, or load a server fully. They would starve the tests of other workers until their
  * leases expire, and other workers would disturb the times that they measure.
@@ -56,21 +60,28 @@ const CROWDS = [
   'test/stores/mongodb/leases/capacity.test.ts',
   'bench/test/torture.test.ts',
 ]
-/** The rules of the repository start only git or a shell, so they run with the unit tests. */
-const RULES = ['test/tidy.test.ts', 'test/runner/sizes.test.ts', 'test/runner/ci.test.ts']
+
+/** The tests of the repository's rules start only git or a shell, so they run with the unit tests. */
+const REPOSITORY_RULES = ['test/tidy.test.ts', 'test/runner/sizes.test.ts', 'test/runner/ci.test.ts']
+
 /** The simulations that have no folder of their own. */
 const LONE_SIMULATIONS = ['test/tasks/simulation.test.ts', 'test/stores/quorum/leases/lag-simulation.test.ts']
+
 /** Code that starts processes or threads, or loads a package of test/clients. */
-const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/((latest\/)?node_modules|orms\/)/
-/** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
+const STARTS_PROCESS = /from 'node:(child_process|worker_threads)'|clients\/((latest\/)?node_modules|orms\/)/
+
+/** Code that changes or counts the state of its process, such as the printed warnings or the loaded modules. */
 const GLOBAL_STATE =
   /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
+
 /** This helper captures only the warnings that one test provokes, so it needs no process of its own. */
 const SAFE_TO_SHARE = /^test\/core\/expected-warnings\.ts$/
+
 /** Code that measures its whole process, whose heap and caches would depend on the earlier files of a shared worker. */
 const MEASURES_PROCESS = /process\.(cpuUsage|memoryUsage)|from 'node:v8'/
-/** An import or export of a relative path. One of types alone loads nothing. */
-const IMPORT = /(?:^(?:import|export) (?!type )(?:[^'=()]*? from )?|\bimport\()'(\.[^']+)'/gm
+
+/** An import or export of a relative path. Type-only imports are excluded, because they load nothing. */
+const RELATIVE_IMPORT = /(?:^(?:import|export) (?!type )(?:[^'=()]*? from )?|\bimport\()'(\.[^']+)'/gm
 
 /** Returns the test files of each project, as paths from the root. */
 export function filesByProject(): Record<Project, string[]> {
@@ -79,7 +90,7 @@ export function filesByProject(): Record<Project, string[]> {
   return Object.fromEntries(entries)
 }
 
-export const testFiles = (): string[] => FOLDERS.flatMap(testFilesIn)
+export const testFiles = (): string[] => TEST_FOLDERS.flatMap(findTestFiles)
 
 /** Whether a file runs a second time, on MySQL instead of MariaDB. */
 export const isMysqlSuite = (file: string): boolean =>
@@ -96,30 +107,30 @@ export function projectOf(file: string): Project {
   if (file.startsWith('spec/')) return 'spec'
   if (file.startsWith('test/everyday/')) return 'everyday'
   if (CROWDS.includes(file)) return 'crowds'
-  if (RULES.includes(file)) return 'unit-isolated'
-  if ([...reachedFrom(file)].some((path) => SERVER.test(path))) return 'stores'
+  if (REPOSITORY_RULES.includes(file)) return 'unit-isolated'
+  if ([...findLoadedModules(file)].some((path) => SERVER_MODULE.test(path))) return 'stores'
   if (isSimulation(file)) return 'simulations'
-  if (loads(file, PROCESS)) return 'processes'
+  if (loads(file, STARTS_PROCESS)) return 'processes'
   return loads(file, GLOBAL_STATE, SAFE_TO_SHARE) || loads(file, MEASURES_PROCESS) ? 'unit-isolated' : 'unit'
 }
 
-/** Whether the code of a test file, or of a helper that it loads, matches. `except` names helpers by their paths. */
+/** Whether the code of a test file, or of a helper that it loads, matches. `except` matches the paths to ignore. */
 export const loads = (file: string, code: RegExp, except?: RegExp): boolean =>
-  [...reachedFrom(file)].some((path) => !except?.test(path) && code.test(readCode(path)))
+  [...findLoadedModules(file)].some((path) => !except?.test(path) && code.test(readCode(path)))
 
-function testFilesIn(folder: string): string[] {
+function findTestFiles(folder: string): string[] {
   return readdirSync(join(ROOT, folder), { withFileTypes: true }).flatMap((entry) => {
     const path = `${folder}/${entry.name}`
     if (entry.name === 'node_modules' || path === 'test/clients') return []
-    return entry.isDirectory() ? testFilesIn(path) : path.endsWith('.test.ts') ? [path] : []
+    return entry.isDirectory() ? findTestFiles(path) : path.endsWith('.test.ts') ? [path] : []
   })
 }
 
 /** Returns a file and the modules that it loads, directly or not, except those of the library and of packages. */
-function reachedFrom(file: string): Set<string> {
+function findLoadedModules(file: string): Set<string> {
   const reached = new Set([file])
   for (const path of reached) {
-    for (const [, target = ''] of readCode(path).matchAll(IMPORT)) {
+    for (const [, target = ''] of readCode(path).matchAll(RELATIVE_IMPORT)) {
       const module = join(dirname(path), target).replace(/\.js$/, '.ts')
       if (!/^(src|dist|build)\/|node_modules/.test(module) && existsSync(join(ROOT, module))) reached.add(module)
     }
@@ -136,7 +147,7 @@ function readCode(path: string): string {
   return code
 }
 
-/** Matches strings too, so that `//` or `/*` inside one starts no comment. A parser would slow down every test run. */
+/** Matches strings too, so that `//` or `/*` in a string starts no comment. A parser would slow every test run. */
 const STRING_OR_COMMENT = /('(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")|(?<=^|[\s({])(?:\/\/.*|\/\*[\s\S]*?\*\/)/gm
 
 export const stripComments = (source: string): string => source.replaceAll(STRING_OR_COMMENT, '$1')

@@ -1,4 +1,5 @@
-// A word selects all tests of its engine, feature or folder, and none that only has its letters in its name.
+// `npm test -- WORD` selects all tests of a database, feature or folder. It matches whole words only, so `lock` does
+// not select clock.test.ts.
 import { expect, it } from 'vitest'
 import { testFiles } from './projects.js'
 import { selectTestFiles } from './selection.js'
@@ -19,17 +20,19 @@ it.each([
   ['./test/core/', 'test/core/fifo.test.ts', 'test/client/acquire.test.ts'],
   ['test/core/fifo.test.ts', 'test/core/fifo.test.ts', 'test/core/clock.test.ts'],
   ['handover', 'test/client/local-handover.test.ts', 'test/client/local-queue.test.ts'],
-])('the word %s selects %s, and not %s', (word, selected, other) => {
+])('the word %s selects %s, and not %s', (word, selectedFile, otherFile) => {
   const files = selectTestFiles(word)
-  expect(files).toContain(selected)
-  expect(files).not.toContain(other)
+
+  expect(files).toContain(selectedFile)
+  expect(files).not.toContain(otherFile)
 })
 
-it('the word schedule selects every test of tasks, except those of elections and partitions alone', () => {
-  const ofSchedules = testFiles().filter((file) => /^test\/tasks\/(?!election|partitions)/.test(file))
-  expect(selectTestFiles('schedule')).toEqual(expect.arrayContaining(ofSchedules))
+it('the word schedule selects every file in test/tasks, apart from the election and partition tests', () => {
+  const scheduleFiles = testFiles().filter((file) => /^test\/tasks\/(?!election|partitions)/.test(file))
+
+  expect(selectTestFiles('schedule')).toEqual(expect.arrayContaining(scheduleFiles))
 })
 
-it('a part of a word selects nothing', () => {
+it('a partial word selects nothing', () => {
   expect(selectTestFiles('sched')).toEqual([])
 })

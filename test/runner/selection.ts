@@ -1,17 +1,17 @@
-// Says which test files a word on the command line selects.
+// Decides which test files `npm test -- WORD` selects.
 import { relative, resolve } from 'node:path'
 import { loads, ROOT, testFiles } from './projects.js'
 
-/** The tests of an engine or a feature, besides those that have its name in their path. */
+/** How to find the tests of a database or a feature, besides those that have its name in their path. */
 interface Subject {
-  /** Code that uses it, in a test file or its helpers. So a new test needs no entry here. */
+  /** Matches code that uses the subject, in a test file or its helpers, so that a new test needs no entry here. */
   readonly code?: RegExp
-  /** Tests that may use it only through programs that they start. */
+  /** Matches the paths of tests that may use the subject only through programs that they start. */
   readonly path?: RegExp
 }
 
 /** The files that elections, schedules and partitions share. */
-const TASKS = /^test\/tasks\/(health\/|[^/]+$)/
+const SHARED_TASK_TESTS = /^test\/tasks\/(health\/|[^/]+$)/
 
 export const SUBJECTS: Readonly<Record<string, Subject>> = {
   postgres: { code: /\bPostgresServer\b/ },
@@ -26,11 +26,11 @@ export const SUBJECTS: Readonly<Record<string, Subject>> = {
     path: /^test\/(client|protocol|faults|cli\/run)\/|\/leases\//,
   },
   semaphore: { code: /\blimit: \d|'--limit'/, path: /\/(limit|indexed|real-servers)\./ },
-  elect: { code: /\.elect\(|'elect'/, path: new RegExp(`/election/|${TASKS.source}`) },
-  schedule: { code: /\.schedule\(|\b(scheduleEach|nextTimes)\(|'schedule'/, path: TASKS },
+  elect: { code: /\.elect\(|'elect'/, path: new RegExp(`/election/|${SHARED_TASK_TESTS.source}`) },
+  schedule: { code: /\.schedule\(|\b(scheduleEach|nextTimes)\(|'schedule'/, path: SHARED_TASK_TESTS },
   retryFailed: { code: /\bretryFailed\b|--retry-failed\b/ },
   scheduleEach: { code: /\bscheduleEach\b/ },
-  partition: { code: /\.partition\(/, path: new RegExp(`/partitions/|${TASKS.source}`) },
+  partition: { code: /\.partition\(/, path: new RegExp(`/partitions/|${SHARED_TASK_TESTS.source}`) },
   fence: { code: /[a-z]Fence\(|\bfenced(Fetch)?\(/ },
   once: { code: /\bonce(Result|InTransaction)\(|[a-z]Records\(/, path: /\/(idempotency|http)\/|^test\/recipes\./ },
   cache: { code: /\bcreateCache\b/ },
@@ -47,18 +47,18 @@ const SYNONYMS = new Map([
   ['idempotency', 'once'],
 ])
 
-/** These helpers name every engine and feature. */
-const TOOLS = /^test\/(servers|runner)\//
+/** These helpers mention every database and feature, so their code must not select a test. */
+const SHARED_HELPERS = /^test\/(servers|runner)\//
 
 /** Puts a slash on both sides of each word of a path, so that `includes` finds only whole words. */
-const delimited = (path: string): string => `/${path.replaceAll(/[.-]/g, '/')}/`
+const delimitWords = (path: string): string => `/${path.replaceAll(/[.-]/g, '/')}/`
 
-/** Returns the test files of an engine, a feature, a path or a word of a path. */
+/** Returns the test files of a database, a feature, a path or a word of a path. */
 export function selectTestFiles(word: string): string[] {
   const name = SYNONYMS.get(word) ?? word
   const { code, path } = SUBJECTS[name] ?? {}
-  const words = delimited(relative(ROOT, resolve(ROOT, name)))
+  const words = delimitWords(relative(ROOT, resolve(ROOT, name)))
   const matches = (file: string) =>
-    delimited(file).includes(words) || path?.test(file) || (code !== undefined && loads(file, code, TOOLS))
+    delimitWords(file).includes(words) || path?.test(file) || (code !== undefined && loads(file, code, SHARED_HELPERS))
   return testFiles().filter(matches)
 }

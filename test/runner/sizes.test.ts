@@ -1,4 +1,5 @@
-// Every test file runs in one of the three sizes.
+// Every test file must run in `npm test`, in the full run or in the soak. These tests also pin down what `npm test`,
+// the smallest of the three, covers.
 import { execFileSync } from 'node:child_process'
 import { readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
@@ -12,17 +13,20 @@ const files = testFiles()
 
 it('the runner knows every test file of the repository, except those that the examples run themselves', () => {
   const tracked = execFileSync('git', ['ls-files', '*.test.*'], { cwd: ROOT, encoding: 'utf8' }).trim().split('\n')
+
   expect(tracked.filter((file) => !files.includes(file) && !/^(examples|test\/clients)\//.test(file))).toEqual([])
 })
 
-it.each(Object.entries(SIZES))('exactly one step runs the project %s, in the size %s', (project, size) => {
+it.each(Object.entries(SIZES))('exactly one step runs the project %s, as part of the %s run', (project, size) => {
   const steps = STEPS.filter(({ projects }) => projects?.includes(project))
+
   expect(steps.map((step) => step.size)).toEqual([size])
 })
 
-it('a part of the soak runs each file that only the soak runs, or that does more in a soak', () => {
-  const inSoak = files.filter(readsSoak)
-  expect(inSoak.filter((file) => soakPartOf(file) === undefined)).toEqual([])
+it('every file that reads HOLDFAST_SOAK belongs to a part of the soak', () => {
+  const soakFiles = files.filter(readsSoak)
+
+  expect(soakFiles.filter((file) => soakPartOf(file) === undefined)).toEqual([])
 })
 
 it('npm test builds, lints, and runs the unit tests, the stores and the SQL fences', () => {
@@ -31,6 +35,8 @@ it('npm test builds, lints, and runs the unit tests, the stores and the SQL fenc
 
 it('the conformance cases of npm test check exclusion, tokens and expiry even on a store without optional features', () => {
   const cases = conformance.filter(({ id, needs = [] }) => QUICK_CASES.test(id) && needs.length === 0)
+
+  // Mutual exclusion (G1), increasing tokens (G2) and final expiry (G4), as in docs/guarantees.md.
   expect(new Set(cases.map(({ guarantee }) => guarantee))).toEqual(new Set(['G1', 'G2', 'G4']))
 })
 
@@ -45,8 +51,9 @@ it('npm test checks that the patches of the mutants apply', () => {
   expect(sizeOf('test/patches.test.ts')).toBe('default')
 })
 
-it('the files that are listed by name exist, and load no package of test/clients', () => {
+it('the files listed in ESSENTIALS and SQL_FENCES exist, and load no package of test/clients', () => {
   const listed = [...ESSENTIALS, ...SQL_FENCES]
+
   expect(listed.filter((file) => !files.includes(file))).toEqual([])
   expect(listed.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])
 })

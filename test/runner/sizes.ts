@@ -1,4 +1,4 @@
-// Says which test files belong to `npm test`, to the rest of the full run and to each part of the soak.
+// Decides which test files belong to `npm test`, to the rest of the full run and to each part of the soak.
 import { loads, type Project, projectOf } from './projects.js'
 
 export type Size = 'default' | 'full'

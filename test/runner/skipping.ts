@@ -1,4 +1,5 @@
-// Skips a test, suite or file that has failed because the machine lacks a requirement. With CI set, it stays a failure.
+// Skips a test, suite or file that has failed because the machine is missing a requirement, such as a database server.
+// With CI set, it stays a failure.
 import { type RunnerTask, type RunnerTestSuite, TestRunner } from 'vitest'
 import { parseMissingRequirement, type Requirement } from '../servers/programs.js'
 
@@ -49,6 +50,7 @@ function skipIfMissing(task: RunnerTask): void {
   if (missing === undefined) return
   task.meta.missing = missing
   if (process.env.CI) return
+
   task.mode = 'skip'
   // Reporters print the note, which the type of a result omits.
   const skipped = { state: 'skip', note: `needs ${missing}` } as const

@@ -1,25 +1,28 @@
-// The part `versions` of the soak: which steps it has, and that it never falls back to the machine's own server.
+// The `versions` part of the soak tests the stores on old and new versions of their servers. These tests check which
+// steps it has, and that it never falls back to the machine's own server.
 import { expect, it } from 'vitest'
 import { Job } from '../../scripts/test/job.js'
 import { planOf } from '../../scripts/test/plan.js'
 import { testVersion, VERSIONS } from '../../scripts/test/versions.js'
 
-const all = VERSIONS.map(({ name }) => name)
-const versionsOf = (...args: string[]) => all.filter((name) => planOf(args).has(name))
+const allVersions = VERSIONS.map(({ name }) => name)
+const plannedVersions = (...args: string[]) => allVersions.filter((name) => planOf(args).has(name))
 
-it('--soak versions runs every version of a server, and the full run has none of them', () => {
-  expect(versionsOf('--soak', 'versions')).toEqual(all)
-  expect(versionsOf('--full')).toEqual([])
+it('--soak versions runs every server version, and --full runs none', () => {
+  expect(plannedVersions('--soak', 'versions')).toEqual(allVersions)
+  expect(plannedVersions('--full')).toEqual([])
 })
 
-it('a version of a server runs alone, with and without --soak', () => {
-  expect(versionsOf('oldest-redis')).toEqual(['oldest-redis'])
-  expect(versionsOf('--soak', 'oldest-redis')).toEqual(['oldest-redis'])
+it('naming one server version selects no other version, with and without --soak', () => {
+  expect(plannedVersions('oldest-redis')).toEqual(['oldest-redis'])
+  expect(plannedVersions('--soak', 'oldest-redis')).toEqual(['oldest-redis'])
 })
 
-it('a version whose installation has failed fails its step, and runs no test', async () => {
+it('if the installed server does not run, the step of its version fails without running a test', async () => {
   const job = new Job('missing', false)
   const install = async () => ({ etcd: '/missing/etcd' })
+
   await testVersion(job, { name: 'missing', about: '', tests: ['test/core/backoff'], install })
+
   expect(job.summary).toMatchObject({ passed: 0, failed: [expect.stringContaining('/missing/etcd does not run')] })
 })

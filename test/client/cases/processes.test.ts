@@ -1,5 +1,5 @@
-// Runs the a client in a real process.ts. The built client must pass each one. A deliberately naive client must fail for the
-// stated reason, which proves that the case can detect its bug.
+// Runs the cases of processes.ts. The built client must pass each one. A deliberately naive client must fail for
+// the stated reason, which proves that the case can detect its bug.
 import { describe, expect, it } from 'vitest'
 import { holdfastOnlyProcessCases, processCases } from './processes.js'
 
