@@ -1,4 +1,4 @@
-// The store in a configuration file. The system's file is replaced by one in the test's folder.
+// Choosing the store with a configuration file. A file in the test's folder stands in for /etc/holdfast.json.
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { expect, it } from 'vitest'
@@ -6,25 +6,29 @@ import { configFiles, readConfig } from '../../src/cli/config.js'
 import { chooseStore } from '../../src/cli/connect.js'
 import { createWorkspace } from './harness.js'
 
-function fileWith(content: string | Buffer): string {
+function writeConfigFile(content: string | Buffer): string {
   const file = createWorkspace().file('holdfast.json')
   writeFileSync(file, content)
   return file
 }
 
-it("the order is --store, HOLDFAST_STORE, the user's file, the system's file, the default", () => {
+it("the store comes from --store, then HOLDFAST_STORE, the user's file, the system's file and the default", () => {
   expect(configFiles()).toEqual([`${homedir()}/.config/holdfast.json`, '/etc/holdfast.json'])
-  const [user, system] = [fileWith('{"store":"sqlite:/user"}'), fileWith('{"store":"sqlite:/system"}')]
-  const missing = createWorkspace().file('missing.json')
-  expect(chooseStore('sqlite:/flag', { HOLDFAST_STORE: 'sqlite:/env' }, [user]).url).toBe('sqlite:/flag')
-  expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:/env' }, [fileWith('broken')]).url).toBe('sqlite:/env')
-  expect(chooseStore(undefined, {}, [user, system]).url).toBe('sqlite:/user')
-  expect(chooseStore(undefined, {}, [missing, system]).url).toBe('sqlite:/system')
-  expect(chooseStore(undefined, {}, [missing]).isDefault).toBe(true)
+
+  const userFile = writeConfigFile('{"store":"sqlite:/user"}')
+  const systemFile = writeConfigFile('{"store":"sqlite:/system"}')
+  const missingFile = createWorkspace().file('missing.json')
+
+  expect(chooseStore('sqlite:/flag', { HOLDFAST_STORE: 'sqlite:/env' }, [userFile]).url).toBe('sqlite:/flag')
+  expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:/env' }, [writeConfigFile('broken')]).url).toBe('sqlite:/env')
+  expect(chooseStore(undefined, {}, [userFile, systemFile]).url).toBe('sqlite:/user')
+  expect(chooseStore(undefined, {}, [missingFile, systemFile]).url).toBe('sqlite:/system')
+  expect(chooseStore(undefined, {}, [missingFile]).isDefault).toBe(true)
 })
 
-it.each(['utf8', 'utf16le'] as const)('a file in %s with a byte order mark and CRLF is read', (encoding) => {
-  const file = fileWith(Buffer.from('\ufeff{\r\n  "store": "sqlite:/ü.db"\r\n}\r\n', encoding))
+it.each(['utf8', 'utf16le'] as const)('a config file in %s with a byte order mark and CRLF is read', (encoding) => {
+  const file = writeConfigFile(Buffer.from('\ufeff{\r\n  "store": "sqlite:/ü.db"\r\n}\r\n', encoding))
+
   expect(readConfig([file])?.url).toBe('sqlite:/ü.db')
 })
 
@@ -38,41 +42,47 @@ it.each([
   ['{"Store": "redis://:secret@db"}', 'has the unknown setting "Store"'],
   ['{"store": "file:leases.db"}', 'needs an absolute sqlite: path'],
   ['{"store": "sqlite:leases.db"}', 'needs an absolute sqlite: path'],
-])('%j is refused without its password, and the next file is not used', (content, cause) => {
-  const files = [fileWith(content), fileWith('{"store":"sqlite:/system"}')]
-  expect(() => readConfig(files)).toThrow(`${files[0]} ${cause}`)
+])('the config file %j is rejected without quoting its password, and the next file is not tried', (content, reason) => {
+  const files = [writeConfigFile(content), writeConfigFile('{"store":"sqlite:/system"}')]
+
+  expect(() => readConfig(files)).toThrow(`${files[0]} ${reason}`)
   expect(() => readConfig(files)).not.toThrow('secret')
 })
 
-it('a broken link is an error', () => {
+it('a config file that is a broken symbolic link causes an error instead of being skipped', () => {
   const { file } = createWorkspace()
   symlinkSync(file('missing'), file('link'))
+
   expect(() => readConfig([file('link')])).toThrow('cannot be read (ENOENT)')
 })
 
-it('the command uses ~/.config/holdfast.json silently, and names the file if its URL is invalid', async () => {
-  const at = createWorkspace()
-  delete at.env.HOLDFAST_STORE
-  mkdirSync(at.file('.config'))
-  writeFileSync(at.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')
-  expect(await at.holdfast('run', 'k', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-  expect(at.read('configured.db')).not.toBe('')
-  writeFileSync(at.file('.config/holdfast.json'), '{ "store": "nonsense://" }')
-  expect(await at.holdfast('ls')).toMatchObject({
+it('the CLI uses ~/.config/holdfast.json silently, and names the file if its URL is invalid', async () => {
+  const workspace = createWorkspace()
+  delete workspace.env.HOLDFAST_STORE
+  mkdirSync(workspace.file('.config'))
+
+  writeFileSync(workspace.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')
+  expect(await workspace.holdfast('run', 'k', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
+  expect(workspace.read('configured.db')).not.toBe('')
+
+  writeFileSync(workspace.file('.config/holdfast.json'), '{ "store": "nonsense://" }')
+  expect(await workspace.holdfast('ls')).toMatchObject({
     code: 64,
     stderr: expect.stringContaining('.config/holdfast.json: unknown store scheme'),
   })
 })
 
-it('an empty HOLDFAST_STORE prints a warning that names the fallback, also with --quiet', async () => {
-  const at = createWorkspace()
-  at.env.HOLDFAST_STORE = ''
-  const run = () => at.holdfast('run', 'k', '--quiet', '--wait', '0', '--', 'true')
-  const warning = (fallback: string) =>
+it('an empty HOLDFAST_STORE prints a warning that names the fallback, even with --quiet', async () => {
+  const workspace = createWorkspace()
+  workspace.env.HOLDFAST_STORE = ''
+  const run = () => workspace.holdfast('run', 'k', '--quiet', '--wait', '0', '--', 'true')
+  const fallbackWarning = (fallback: string) =>
     expect.stringMatching(`^holdfast: warning: HOLDFAST_STORE is empty, so this command uses ${fallback}.*\n$`)
+
   await run() // creates the default file, and names it in a second line
-  expect(await run()).toMatchObject({ code: 0, stderr: warning('a local SQLite file') })
-  mkdirSync(at.file('.config'))
-  writeFileSync(at.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')
-  expect(await run()).toMatchObject({ code: 0, stderr: warning('the store in .*holdfast.json') })
+  expect(await run()).toMatchObject({ code: 0, stderr: fallbackWarning('a local SQLite file') })
+
+  mkdirSync(workspace.file('.config'))
+  writeFileSync(workspace.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')
+  expect(await run()).toMatchObject({ code: 0, stderr: fallbackWarning('the store in .*holdfast.json') })
 })

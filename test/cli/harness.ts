@@ -1,4 +1,4 @@
-// Runs the built command in a temporary folder, and kills the processes that a test leaves behind.
+// Runs the built CLI in a temporary folder, and kills the processes that a test leaves behind.
 
 import { type ChildProcess, spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -24,14 +24,13 @@ export interface ProcessResult {
   readonly stderr: string
 }
 
-/** A program that runs. */
 export interface RunningProcess {
   readonly pid: number
   readonly stdout: () => string
   readonly stderr: () => string
   readonly exited: Promise<ProcessResult>
   write(text: string): void
-  /** Ends its standard input. */
+  /** Closes its standard input. */
   endInput(): void
   kill(signal: NodeJS.Signals): void
 }
@@ -39,16 +38,16 @@ export interface RunningProcess {
 export interface Workspace {
   /** The test's temporary folder. */
   readonly folder: string
-  /** A file in it. */
+  /** The path of a file in that folder. */
   file(name: string): string
   /** The content of a file, or '' if it is missing. */
   read(name: string): string
   lines(name: string): string[]
-  /** Runs `holdfast` on this test's store, to the end. */
+  /** Runs `holdfast` on this test's store, and waits for it to exit. */
   holdfast(...args: string[]): Promise<ProcessResult>
   /** Starts `holdfast` on this test's store. */
   start(...args: string[]): RunningProcess
-  /** Starts any program here. */
+  /** Starts any program in the test's folder. */
   spawn(file: string, args: readonly string[], env?: NodeJS.ProcessEnv): RunningProcess
   /** Writes a shell script, and returns the command that runs it. */
   script(name: string, text: string): string[]
@@ -58,24 +57,25 @@ export interface Workspace {
   processes(): ProcessInfo[]
 }
 
-const places: string[] = []
+const foldersToCleanUp: string[] = []
 
 afterEach(async () => {
-  for (const folder of places.splice(0)) await clear(folder)
+  for (const folder of foldersToCleanUp.splice(0)) await cleanUp(folder)
 })
 
-async function clear(folder: string): Promise<void> {
+/** Kills the workspace's processes, and deletes its folder. */
+async function cleanUp(folder: string): Promise<void> {
   // A process can start another one between the listing and the signal.
   await waitUntil('all processes are killed', () => {
-    const left = processesOf(folder)
-    for (const { pid } of left) {
+    const remaining = findWorkspaceProcesses(folder)
+    for (const { pid } of remaining) {
       try {
         process.kill(pid, 'SIGKILL')
       } catch {
-        // It has just ended.
+        // It has just exited.
       }
     }
-    return left.length === 0
+    return remaining.length === 0
   })
   rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
 }
@@ -90,12 +90,13 @@ export const SHORT_TTL = ['--ttl', '8s', '--grace', '200ms'] as const
 
 /**
  * Creates a temporary folder with a SQLite store, and helpers that run programs there. A concurrent test must pass its
- * own `onTestFinished`. Otherwise the end of any other test clears the folder.
+ * own `onTestFinished`. Otherwise the end of any other test deletes the folder.
  */
 export function createWorkspace(onTestFinished?: OnTestFinished): Workspace {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-cli-test-'))
-  if (onTestFinished === undefined) places.push(folder)
-  else onTestFinished(() => clear(folder))
+  if (onTestFinished === undefined) foldersToCleanUp.push(folder)
+  else onTestFinished(() => cleanUp(folder))
+
   const file = (name: string) => join(folder, name)
   const read = (name: string) => (existsSync(file(name)) ? readFileSync(file(name), 'utf8') : '')
   const env: NodeJS.ProcessEnv = {
@@ -105,26 +106,28 @@ export function createWorkspace(onTestFinished?: OnTestFinished): Workspace {
     HOLDFAST_TEST_FOLDER: folder,
     HOLDFAST_STORE: `sqlite:${file('leases.db')}`,
   }
-  const run = (program: string, args: readonly string[], own: NodeJS.ProcessEnv = env) =>
-    running(spawn(program, args, { cwd: folder, env: own, stdio: 'pipe' }))
+
+  const spawnInFolder = (program: string, args: readonly string[], childEnv: NodeJS.ProcessEnv = env) =>
+    observeProcess(spawn(program, args, { cwd: folder, env: childEnv, stdio: 'pipe' }))
+
   return {
     folder,
     file,
     read,
     env,
     lines: (name) => read(name).split('\n').filter(Boolean),
-    holdfast: (...args) => run(process.execPath, [CLI_PATH, ...args]).exited,
-    start: (...args) => run(process.execPath, [CLI_PATH, ...args]),
-    spawn: run,
+    holdfast: (...args) => spawnInFolder(process.execPath, [CLI_PATH, ...args]).exited,
+    start: (...args) => spawnInFolder(process.execPath, [CLI_PATH, ...args]),
+    spawn: spawnInFolder,
     script(name, text) {
       writeFileSync(file(name), text)
       return ['sh', file(name)]
     },
-    processes: () => processesOf(folder),
+    processes: () => findWorkspaceProcesses(folder),
   }
 }
 
-function running(child: ChildProcess): RunningProcess {
+function observeProcess(child: ChildProcess): RunningProcess {
   let stdout = ''
   let stderr = ''
   child.stdout?.on('data', (data: Buffer) => {
@@ -134,19 +137,22 @@ function running(child: ChildProcess): RunningProcess {
     stderr += data
   })
   child.stdin?.on('error', () => {})
-  const ended = new Promise<ProcessResult>((resolve, reject) => {
+
+  const exited = new Promise<ProcessResult>((resolve, reject) => {
     child.once('error', reject)
-    // Not 'close': a process that stays behind may keep the streams open. Node reads them before the immediate.
+    // 'close' may never fire, because a process that stays behind can keep the streams open. Node reads the remaining
+    // output before it runs the `setImmediate` callback.
     child.once('exit', (code, signal) =>
       setTimeout(() => setImmediate(() => resolve({ code, signal, stdout, stderr })), 50),
     )
   })
-  ended.catch(() => {})
+  exited.catch(() => {})
+
   return {
     pid: child.pid ?? 0,
     stdout: () => stdout,
     stderr: () => stderr,
-    exited: ended,
+    exited,
     write: (text) => void child.stdin?.write(text),
     endInput: () => void child.stdin?.end(),
     kill: (signal) => void child.kill(signal),
@@ -154,33 +160,36 @@ function running(child: ChildProcess): RunningProcess {
 }
 
 /** A watchdog reports the end of its command before it exits, so it can briefly outlive `holdfast`. */
-export const waitForNoProcess = (at: Workspace) => waitUntil('no process is left', () => at.processes().length === 0)
+export const waitForNoProcess = (workspace: Workspace) =>
+  waitUntil('no process is left', () => workspace.processes().length === 0)
 
 /** Adds to the options of `fastStartEnv`. */
-export function addNodeOption(at: Workspace, option: string): void {
-  at.env.NODE_OPTIONS = `${at.env.NODE_OPTIONS ?? ''} ${option}`
+export function addNodeOption(workspace: Workspace, option: string): void {
+  workspace.env.NODE_OPTIONS = `${workspace.env.NODE_OPTIONS ?? ''} ${option}`
 }
 
-/** Makes each Node process that `at` starts from now on run `code` first. */
-export function preload(at: Workspace, code: string): void {
-  writeFileSync(at.file('preload.cjs'), code)
-  addNodeOption(at, `--require "${at.file('preload.cjs')}"`)
+/** Makes each Node process that the workspace starts from now on run `code` first. */
+export function preload(workspace: Workspace, code: string): void {
+  writeFileSync(workspace.file('preload.cjs'), code)
+  addNodeOption(workspace, `--require "${workspace.file('preload.cjs')}"`)
 }
 
 /** Starts a `run` that holds the key until `releaseHolders`. */
-export async function startHolder(at: Workspace, key: string, ...options: string[]): Promise<RunningProcess> {
-  const before = at.lines('started').length
+export async function startHolder(workspace: Workspace, key: string, ...options: string[]): Promise<RunningProcess> {
+  const startedBefore = workspace.lines('started').length
   const script = 'echo x >> started; while [ ! -e go ]; do sleep 0.05; done'
-  const run = at.start('run', key, ...options, '--', 'sh', '-c', script)
-  await waitUntil('the command runs', () => at.lines('started').length > before)
+  const run = workspace.start('run', key, ...options, '--', 'sh', '-c', script)
+  await waitUntil('the command runs', () => workspace.lines('started').length > startedBefore)
   return run
 }
 
-export const releaseHolders = (at: Workspace): void => writeFileSync(at.file('go'), '')
+export const releaseHolders = (workspace: Workspace): void => writeFileSync(workspace.file('go'), '')
 
-export async function waitForWaiter(at: Workspace, key: string, holder: string): Promise<void> {
-  const watch = at.start('watch', key, '--json')
+/** Waits until `holder` is in the queue of `key`, as `holdfast watch` reports it. */
+export async function waitForWaiter(workspace: Workspace, key: string, holder: string): Promise<void> {
+  const watch = workspace.start('watch', key, '--json')
   await waitUntil(`${holder} is waiting`, () => {
+    // The last complete line is the newest record.
     const record: { waiters: { holder: string }[] } | null = JSON.parse(watch.stdout().split('\n').at(-2) ?? 'null')
     return record?.waiters.some((waiter) => waiter.holder === holder)
   })
@@ -189,14 +198,14 @@ export async function waitForWaiter(at: Workspace, key: string, holder: string):
 }
 
 /** Starts a line of shell on a real terminal, whose output is `stdout`. */
-export const startShellOnTerminal = (at: Workspace, line: string, env?: NodeJS.ProcessEnv): RunningProcess =>
-  at.spawn(programPath('script'), ['-qfec', line, '/dev/null'], env)
+export const startShellOnTerminal = (workspace: Workspace, line: string, env?: NodeJS.ProcessEnv): RunningProcess =>
+  workspace.spawn(programPath('script'), ['-qfec', line, '/dev/null'], env)
 
 /** Starts `holdfast` on a real terminal. `args` is a line of shell. */
-export const startOnTerminal = (at: Workspace, args: string, env?: NodeJS.ProcessEnv): RunningProcess =>
-  startShellOnTerminal(at, `"${process.execPath}" "${CLI_PATH}" ${args}`, env)
+export const startOnTerminal = (workspace: Workspace, args: string, env?: NodeJS.ProcessEnv): RunningProcess =>
+  startShellOnTerminal(workspace, `"${process.execPath}" "${CLI_PATH}" ${args}`, env)
 
-const processesOf = (folder: string): ProcessInfo[] => findProcessesWithEnv(`HOLDFAST_TEST_FOLDER=${folder}`)
+const findWorkspaceProcesses = (folder: string): ProcessInfo[] => findProcessesWithEnv(`HOLDFAST_TEST_FOLDER=${folder}`)
 
 /**
  * A command that keeps appending its token to the file `beats`. `stubborn` ignores SIGTERM. `busy` never sleeps, so it

@@ -1,4 +1,5 @@
-// Runs the command inside the test's process. Starting Node and loading a database client take most of a short command.
+// Runs the CLI inside the test's process. This is faster, because a short command spends most of its time on starting
+// Node and loading a database client.
 import fs from 'node:fs'
 import { createRequire, syncBuiltinESMExports } from 'node:module'
 import { Writable } from 'node:stream'
@@ -9,14 +10,17 @@ import { CLI_PATH, type ProcessResult, type Workspace } from './harness.js'
 const { holdfast }: typeof import('../../src/cli/program.js') = createRequire(CLI_PATH)('./program.js')
 
 /**
- * Like `at.holdfast`, for a command that exits by itself and starts no program, such as `ls`, `doctor` or a rejected
- * `run`. It replaces this process's arguments, environment, directory and streams, so a concurrent test cannot use it.
- * Nor can a test that has the store's SQLite file open: two drivers in one process release each other's locks.
+ * Like `workspace.holdfast`, for a command that exits by itself and starts no program, such as `ls`, `doctor` or a
+ * rejected `run`.
+ *
+ * It replaces this process's arguments, environment, directory and streams, so a concurrent test cannot use it. Nor can
+ * a test that has the store's SQLite file open: two drivers in one process release each other's locks.
  */
-export async function runCliInProcess(at: Workspace, ...args: string[]): Promise<ProcessResult> {
+export async function runCliInProcess(workspace: Workspace, ...args: string[]): Promise<ProcessResult> {
   if (process.argv[1] === CLI_PATH) throw new Error('another command is running in this process')
+
   const output = { stdout: '', stderr: '' }
-  const capture = (name: keyof typeof output) => {
+  const captureStream = (name: keyof typeof output) => {
     const stream = new Writable({
       write(chunk, _, done) {
         output[name] += chunk
@@ -26,25 +30,26 @@ export async function runCliInProcess(at: Workspace, ...args: string[]): Promise
     return vi.spyOn(process, name, 'get').mockReturnValue(stream as never)
   }
   // `run`, `elect` and `schedule` replace the streams, and write to the descriptors.
-  const write = (fd: number, bytes: Buffer, done: (error: null, count: number) => void) => {
+  const captureWrite = (fd: number, bytes: Buffer, done: (error: null, count: number) => void) => {
     output[fd === 1 ? 'stdout' : 'stderr'] += bytes
     done(null, bytes.length)
   }
   const spies = [
-    capture('stdout'),
-    capture('stderr'),
-    vi.spyOn(fs, 'write').mockImplementation(write as never),
+    captureStream('stdout'),
+    captureStream('stderr'),
+    vi.spyOn(fs, 'write').mockImplementation(captureWrite as never),
     vi.spyOn(process, 'exit').mockReturnValue(undefined as never),
   ]
   syncBuiltinESMExports()
-  const before = { argv: process.argv, env: { ...process.env }, folder: process.cwd() }
+
+  const originalState = { argv: process.argv, env: { ...process.env }, folder: process.cwd() }
   const warningListeners = process.listeners('warning')
   try {
-    enter({ argv: [process.execPath, CLI_PATH, ...args], env: at.env, folder: at.folder })
+    setProcessState({ argv: [process.execPath, CLI_PATH, ...args], env: workspace.env, folder: workspace.folder })
     await holdfast()
     return { code: Number(process.exitCode ?? 0), signal: null, ...output }
   } finally {
-    enter(before)
+    setProcessState(originalState)
     process.removeAllListeners('warning')
     for (const listener of warningListeners) process.on('warning', listener)
     for (const spy of spies) spy.mockRestore()
@@ -52,7 +57,7 @@ export async function runCliInProcess(at: Workspace, ...args: string[]): Promise
   }
 }
 
-function enter({ argv, env, folder }: { argv: string[]; env: NodeJS.ProcessEnv; folder: string }): void {
+function setProcessState({ argv, env, folder }: { argv: string[]; env: NodeJS.ProcessEnv; folder: string }): void {
   process.argv = argv
   process.exitCode = undefined
   process.chdir(folder)

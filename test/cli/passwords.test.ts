@@ -1,5 +1,5 @@
-// One marked password on real servers that refuse it. It must not appear in the output of any command, nor in an error,
-// an event or a warning of any store.
+// Passwords never leak. Real servers reject a recognizable password, which must then not appear in the output of any
+// command, nor in an error, an event or a warning of any store.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { inspect } from 'node:util'
@@ -25,7 +25,7 @@ import { createWorkspace } from './harness.js'
 import { runCliInProcess } from './in-process.js'
 
 const PASSWORD = 'tulip4711'
-const loginAt = (port: number) => `app:${PASSWORD}@127.0.0.1:${port}`
+const credentialsAndHost = (port: number) => `app:${PASSWORD}@127.0.0.1:${port}`
 
 const COMMANDS = [
   ['run', 'k', '--wait', '0', '--', 'true'],
@@ -41,35 +41,40 @@ const COMMANDS = [
 ]
 
 /** Postgres gets every command. The other stores get two, and the rest in the soak. */
-const commandsOn = (store: string) =>
-  store === 'postgres' || process.env.HOLDFAST_SOAK
+const commandsToTry = (storeName: string) =>
+  storeName === 'postgres' || process.env.HOLDFAST_SOAK
     ? COMMANDS
     : COMMANDS.filter(([name]) => name === 'run' || name === 'doctor')
 
-interface Refusing {
+/** A running server, and a store URL or environment with credentials that it rejects. */
+interface RejectingServer {
   readonly url: string
   readonly env?: Record<string, string>
   stop(): Promise<unknown>
 }
 
-const refusing = (scheme: string, server: { port: number; stop(): Promise<void> }, path = ''): Refusing => ({
-  url: `${scheme}://${loginAt(server.port)}${path}`,
+const withWrongPassword = (
+  scheme: string,
+  server: { port: number; stop(): Promise<void> },
+  path = '',
+): RejectingServer => ({
+  url: `${scheme}://${credentialsAndHost(server.port)}${path}`,
   stop: () => server.stop(),
 })
 
-const STORES: Record<string, () => Promise<Refusing>> = {
-  postgres: async () => refusing('postgres', await PostgresServer.start(), '/postgres'),
-  mysql: async () => refusing('mysql', await MysqlServer.start(), '/test'),
-  redis: async () => refusing('redis', await RedisServer.start()),
-  nats: async () => refusing('nats', await NatsServer.start('authorization { user: app, password: other }')),
+const STORES: Record<string, () => Promise<RejectingServer>> = {
+  postgres: async () => withWrongPassword('postgres', await PostgresServer.start(), '/postgres'),
+  mysql: async () => withWrongPassword('mysql', await MysqlServer.start(), '/test'),
+  redis: async () => withWrongPassword('redis', await RedisServer.start()),
+  nats: async () => withWrongPassword('nats', await NatsServer.start('authorization { user: app, password: other }')),
   async quorum() {
-    const { url, stop } = refusing('redis', await RedisServer.start())
+    const { url, stop } = withWrongPassword('redis', await RedisServer.start())
     return { url: `quorum:${url}/0,${url}/1,${url}/2`, stop }
   },
   ...(process.env.HOLDFAST_SOAK && {
-    mongodb: async () => refusing('mongodb', await MongodbServer.startStandalone(), '/test'),
-    'Redis Sentinel': async () => refusing('redis+sentinel', await RedisServer.start(), '/main'),
-    'Redis Cluster': async () => refusing('redis+cluster', await RedisServer.startSingleNodeCluster()),
+    mongodb: async () => withWrongPassword('mongodb', await MongodbServer.startStandalone(), '/test'),
+    'Redis Sentinel': async () => withWrongPassword('redis+sentinel', await RedisServer.start(), '/main'),
+    'Redis Cluster': async () => withWrongPassword('redis+cluster', await RedisServer.startSingleNodeCluster()),
     // The full run has this case in stores/kubernetes.test.ts, which has an API server.
     async kubernetes() {
       const server = await KubernetesServer.start()
@@ -84,94 +89,107 @@ const STORES: Record<string, () => Promise<Refusing>> = {
   async etcd() {
     const server = await EtcdServer.start()
     await enableAuth(server.url)
-    return refusing('etcd', server)
+    return withWrongPassword('etcd', server)
   },
 }
 
-const logged = (value: unknown) => inspect(value, { depth: 20, showHidden: true, maxStringLength: null })
-const errorOf = (call: Promise<unknown>) => call.catch((error: unknown) => error)
+/** Everything that a logger could print of a value, including hidden properties. */
+const inspectDeeply = (value: unknown) => inspect(value, { depth: 20, showHidden: true, maxStringLength: null })
+const captureRejection = (call: Promise<unknown>) => call.catch((error: unknown) => error)
 
-/** Lets calls fail on a store, and returns all that an application could log. */
-async function failuresOn(store: LeaseStore): Promise<string> {
-  const [printed, events] = [captureWarnings(), [] as unknown[]]
+/** Makes calls that the store rejects, and returns the text of their errors, events and warnings. */
+async function collectFailureOutput(store: LeaseStore): Promise<string> {
+  const warnings = captureWarnings()
+  const events: unknown[] = []
   const leases = createLeases({ store, callTimeoutMs: 500, onEvent: (event) => events.push(event) })
-  const errors = await Promise.all([leases.acquire('k', { waitMs: 0 }), leases.inspect('k')].map(errorOf))
+
+  const errors = await Promise.all([leases.acquire('k', { waitMs: 0 }), leases.inspect('k')].map(captureRejection))
   await leases.close({ drainMs: 0 }).catch((error) => events.push(error))
+
   for (const error of errors) expect(error).toBeInstanceOf(StoreError)
-  return logged([errors, events, printed])
+  return inspectDeeply([errors, events, warnings])
 }
 
-describe.each(Object.entries(STORES))('%s refuses the login', (store, start) => {
-  let server: Refusing
+describe.each(Object.entries(STORES))('when %s rejects the password', (storeName, startServer) => {
+  let server: RejectingServer
   beforeAll(async () => {
-    server = await start()
+    server = await startServer()
   })
   afterAll(() => server?.stop())
 
-  it('no command prints the password, also with HOLDFAST_DEBUG', async () => {
-    const at = createWorkspace()
-    Object.assign(at.env, server.env, { HOLDFAST_STORE: server.url, HOLDFAST_DEBUG: '1' })
-    for (const args of commandsOn(store)) {
-      const command = at.start(...args)
-      // Some commands keep trying after they have reported the refusal. `ui` reports it only on its page.
+  it('no command prints the password, even with HOLDFAST_DEBUG', async () => {
+    const workspace = createWorkspace()
+    Object.assign(workspace.env, server.env, { HOLDFAST_STORE: server.url, HOLDFAST_DEBUG: '1' })
+
+    for (const args of commandsToTry(storeName)) {
+      const command = workspace.start(...args)
+      // Some commands keep trying after they have reported the rejection, and `ui` reports it only in the web UI. So a
+      // command that is still running a second after its first message is killed.
       const hasTried = () => command.stderr() !== '' || command.stdout().includes('http://localhost:')
       await Promise.race([command.exited, vi.waitUntil(hasTried, 60_000).catch(() => {})])
       const timer = setTimeout(() => command.kill('SIGKILL'), 1_000)
       const { code, stdout, stderr } = await command.exited.finally(() => clearTimeout(timer))
+
       expect(code, args[0]).not.toBe(0)
       expect(stdout + stderr, args[0]).not.toBe('')
       expect(stdout + stderr, args[0]).not.toContain(PASSWORD)
     }
   })
 
-  it('no error, event or warning has the password', async () => {
+  it('no error, event or warning contains the password', async () => {
     for (const [name, value] of Object.entries(server.env ?? {})) vi.stubEnv(name, value)
     onTestFinished(() => void vi.unstubAllEnvs())
     const { store, ready } = await openStoreUrl(server.url)
     onTestFinished(() => store.close())
-    expect(logged(await ready?.().catch((error) => error))).not.toContain(PASSWORD)
-    expect(await failuresOn(store)).not.toContain(PASSWORD)
+
+    expect(inspectDeeply(await ready?.().catch((error) => error))).not.toContain(PASSWORD)
+    expect(await collectFailureOutput(store)).not.toContain(PASSWORD)
   })
 })
 
-it("the application's own ioredis does not leak its login through leases, records or the cache", async () => {
+it("the application's own ioredis does not leak its password through leases, records or the cache", async () => {
   const server = await RedisServer.start('--requirepass', 'other')
   onTestFinished(() => server.stop())
   const connect = () => {
-    const client = new Redis(`redis://${loginAt(server.port)}`, { lazyConnect: true }).on('error', () => {})
+    const client = new Redis(`redis://${credentialsAndHost(server.port)}`, { lazyConnect: true }).on('error', () => {})
     onTestFinished(() => client.disconnect())
     return client
   }
+
   const events: unknown[] = []
   const cache = createCache({ store: redisCacheStore(connect()), onEvent: (event) => events.push(event) })
   const users = cache.namespace('users', { ttlMs: 1_000, load: () => 1 })
-  const run = once(redisRecords(connect()), { key: 'k', fingerprint: 'f', waitMs: 0 }, () => 1)
-  const errors = await Promise.all([users.get('1'), run].map(errorOf))
+  const onceCall = once(redisRecords(connect()), { key: 'k', fingerprint: 'f', waitMs: 0 }, () => 1)
+  const errors = await Promise.all([users.get('1'), onceCall].map(captureRejection))
   await cache.close().catch((error) => events.push(error))
-  const all = logged([errors, events]) + (await failuresOn(redisStore(connect())))
-  expect(all).toContain('WRONGPASS')
-  expect(all).not.toContain(PASSWORD)
+
+  const output = inspectDeeply([errors, events]) + (await collectFailureOutput(redisStore(connect())))
+  expect(output).toContain('WRONGPASS')
+  expect(output).not.toContain(PASSWORD)
 })
 
-it("the application's own postgres.js does not leak its login", async () => {
+it("the application's own postgres.js client does not leak its password through leases", async () => {
   const server = await PostgresServer.start()
-  const sql = postgresJs(`postgres://${loginAt(server.port)}/postgres`)
+  const sql = postgresJs(`postgres://${credentialsAndHost(server.port)}/postgres`)
   onTestFinished(() => sql.end({ timeout: 0 }).finally(() => server.stop()))
-  expect(await failuresOn(postgresStore(sql))).not.toContain(PASSWORD)
+
+  expect(await collectFailureOutput(postgresStore(sql))).not.toContain(PASSWORD)
 })
 
-const URL = `postgres://app:${PASSWORD}${'x'.repeat(80)}@db/shop`
+/** Longer than the 80 characters at which a message cuts off quoted input, so the cut falls inside the password. */
+const LONG_URL = `postgres://app:${PASSWORD}${'x'.repeat(80)}@db/shop`
 
 it.each([
-  [[`--store=${URL}`, 'ls']],
-  [[URL]],
-  [['schema', URL]],
-  [['show', URL]],
-  [['run', 'k', '--ttl', URL, '--', 'true']],
+  [[`--store=${LONG_URL}`, 'ls']],
+  [[LONG_URL]],
+  [['schema', LONG_URL]],
+  [['show', LONG_URL]],
+  [['run', 'k', '--ttl', LONG_URL, '--', 'true']],
   [['ls', '--store', `socket://app:${PASSWORD}/x@/nowhere?db=shop`]],
   [['ls', '--store', `sqlite://app:${PASSWORD}@db/shop`]],
-])('a URL in the wrong place of the command line is shown without its password (%#)', async (args) => {
+])('a misplaced or malformed URL on the command line is rejected without printing its password (%#)', async (args) => {
   const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), ...args)
+
   expect(code).not.toBe(0)
   expect(stdout + stderr).not.toContain(PASSWORD)
 })

@@ -1,10 +1,11 @@
-// Which clients npm accepts beside @holdfast/cli. Outside a peer's range, `npm install` fails with ERESOLVE.
+// Which client versions the peer dependencies of @holdfast/cli allow. Outside a peer's range, `npm install` fails with
+// ERESOLVE. The test writes the manifests of an installed project, and lets `npm ls` check the ranges offline.
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { createWorkspace } from './harness.js'
 
-const CLI = JSON.parse(readFileSync(new URL('../../packages/cli/package.json', import.meta.url), 'utf8'))
+const CLI_MANIFEST = JSON.parse(readFileSync(new URL('../../packages/cli/package.json', import.meta.url), 'utf8'))
 const CLIENT = '@kubernetes/client-node'
 
 it.each([
@@ -12,16 +13,21 @@ it.each([
   ['accepts', '2.0.2'],
   ['rejects', '0.22.0'],
 ])(`npm %s ${CLIENT} %s beside @holdfast/cli`, (outcome, version) => {
-  const at = createWorkspace()
+  const workspace = createWorkspace()
   const manifests = {
-    '.': { dependencies: { [CLI.name]: CLI.version, [CLIENT]: version } },
-    [`node_modules/${CLI.name}`]: { ...CLI, dependencies: {} },
+    '.': { dependencies: { [CLI_MANIFEST.name]: CLI_MANIFEST.version, [CLIENT]: version } },
+    [`node_modules/${CLI_MANIFEST.name}`]: { ...CLI_MANIFEST, dependencies: {} },
     [`node_modules/${CLIENT}`]: { name: CLIENT, version },
   }
   for (const [folder, manifest] of Object.entries(manifests)) {
-    mkdirSync(at.file(folder), { recursive: true })
-    writeFileSync(at.file(`${folder}/package.json`), JSON.stringify(manifest))
+    mkdirSync(workspace.file(folder), { recursive: true })
+    writeFileSync(workspace.file(`${folder}/package.json`), JSON.stringify(manifest))
   }
-  const { status, stderr } = spawnSync('npm', ['ls', '--all', '--offline'], { cwd: at.file('.'), encoding: 'utf8' })
+
+  const { status, stderr } = spawnSync('npm', ['ls', '--all', '--offline'], {
+    cwd: workspace.file('.'),
+    encoding: 'utf8',
+  })
+
   expect(status === 0 ? 'accepts' : 'rejects', stderr).toBe(outcome)
 })

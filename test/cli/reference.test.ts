@@ -1,11 +1,11 @@
-// The reference page, the help texts and the code say the same.
+// The CLI's reference page agrees with the help texts and the exit codes, and bad usage gets a short error.
 import { readFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { EXIT } from '../../src/cli/exit.js'
 import { createWorkspace } from './harness.js'
 import { runCliInProcess } from './in-process.js'
 
-const page = readFileSync(new URL('../../docs/reference/cli.md', import.meta.url), 'utf8')
+const referencePage = readFileSync(new URL('../../docs/reference/cli.md', import.meta.url), 'utf8')
 const COMMANDS = [
   'demo',
   'run',
@@ -25,45 +25,58 @@ const COMMANDS = [
   'schema',
 ]
 
-/** The section of the page about a command. */
-const section = (command: string) => page.split(/^## /m).find((part) => part.startsWith(`${command}\n`)) ?? ''
+const findSection = (command: string) =>
+  referencePage.split(/^## /m).find((part) => part.startsWith(`${command}\n`)) ?? ''
 
-describe('the reference page', () => {
-  it('has a row for every exit code', () => {
-    for (const code of Object.values(EXIT)) expect(page).toMatch(new RegExp(`^\\| ${code} `, 'm'))
-    const rows = [...page.matchAll(/^\| (\d+) +\|/gm)].map(([, code]) => Number(code))
-    expect(new Set(rows)).toEqual(new Set(Object.values(EXIT).filter((code) => code !== EXIT.signalled)))
+describe('the CLI reference page', () => {
+  it('has a row for every exit code, and for no other number', () => {
+    for (const code of Object.values(EXIT)) expect(referencePage).toMatch(new RegExp(`^\\| ${code} `, 'm'))
+
+    // `signalled` is only the base to which a signal's number is added.
+    const documentedCodes = [...referencePage.matchAll(/^\| (\d+) +\|/gm)].map(([, code]) => Number(code))
+    expect(new Set(documentedCodes)).toEqual(new Set(Object.values(EXIT).filter((code) => code !== EXIT.signalled)))
   })
 
   it.each(COMMANDS)('names every option of %s, and no other', async (command) => {
     const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), command, '--help')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
-    const options = [...stdout.matchAll(/^ {2}(?:-\w, )?(--[a-z-]+)/gm)]
+
+    const helpOptions = [...stdout.matchAll(/^ {2}(?:-\w, )?(--[a-z-]+)/gm)]
       .map(([, option]) => option)
       .filter((option) => option !== '--help')
-    expect(options.length).toBeGreaterThan(0)
-    const documented = new Set([...section(command).matchAll(/`(--[a-z-]+)/g)].map(([, option]) => option))
-    if (command !== 'schema') documented.add('--store') // it has its own section
-    expect(documented).toEqual(new Set(options))
+    expect(helpOptions.length).toBeGreaterThan(0)
+
+    const documentedOptions = new Set([...findSection(command).matchAll(/`(--[a-z-]+)/g)].map(([, option]) => option))
+    if (command !== 'schema') documentedOptions.add('--store') // it has its own section
+    expect(documentedOptions).toEqual(new Set(helpOptions))
   })
 
   it('has a section for every command in --help', async () => {
     const { stdout } = await createWorkspace().holdfast('--help')
-    const listed = [...stdout.matchAll(/^ {2}([a-z-]+) /gm)].map(([, name]) => name).filter((name) => name !== 'help')
-    expect(listed).toEqual(COMMANDS)
+
+    const listedCommands = [...stdout.matchAll(/^ {2}([a-z-]+) /gm)]
+      .map(([, name]) => name)
+      .filter((name) => name !== 'help')
+    expect(listedCommands).toEqual(COMMANDS)
   })
 })
 
 describe('--help', () => {
-  it.each(['help', ...COMMANDS.map((command) => `help ${command}`)])('%s fits in 100 columns', async (line) => {
-    const { stdout } = await runCliInProcess(createWorkspace(), ...line.split(' '))
-    expect(stdout).toContain('Usage: holdfast')
-    expect(stdout.split('\n').filter(({ length }) => length > 100)).toEqual([])
-  })
+  it.each(['help', ...COMMANDS.map((command) => `help ${command}`)])(
+    'the output of "%s" fits in 100 columns',
+    async (commandLine) => {
+      const { stdout } = await runCliInProcess(createWorkspace(), ...commandLine.split(' '))
+
+      expect(stdout).toContain('Usage: holdfast')
+      expect(stdout.split('\n').filter(({ length }) => length > 100)).toEqual([])
+    },
+  )
 
   it("run's crontab example holds the key for less than cron's shortest interval", async () => {
     const { stdout } = await runCliInProcess(createWorkspace(), 'run', '--help')
-    expect(Number(/--min-hold (\d+)s /.exec(stdout)?.[1])).toBeLessThan(60)
+
+    const minHoldSeconds = Number(/--min-hold (\d+)s /.exec(stdout)?.[1])
+    expect(minHoldSeconds).toBeLessThan(60)
   })
 })
 
@@ -78,15 +91,17 @@ describe('bad usage', () => {
     [['ls', '--store', '--json'], /--store needs a value, but is followed by --json/],
     [['list'], /unknown command 'list' \(Did you mean ls\?\)/],
     [['ls', '--store', './leases.db'], /for a SQLite file write sqlite:\.\/leases\.db/],
-  ])('%j exits with 64, in one line', async (args, message) => {
+  ])('holdfast %j exits with 64 and a one-line error', async (args, message) => {
     const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), ...args)
+
     expect(stderr).toMatch(message)
     expect(stderr).toMatch(/^holdfast: .*\n$/)
     expect({ code, stdout }).toEqual({ code: 64, stdout: '' })
   })
 
-  it('nothing at all shows the help, and exits with 64', async () => {
+  it('holdfast without arguments prints the help on stderr, and exits with 64', async () => {
     const { code, stdout, stderr } = await createWorkspace().holdfast()
+
     expect(stderr).toContain('Usage: holdfast')
     expect({ code, stdout }).toEqual({ code: 64, stdout: '' })
   })

@@ -1,4 +1,5 @@
-// The command's stdout and stderr can be shared with other processes, full, or closed.
+// The CLI's stdout and stderr can be shared with other processes, full, or closed. It must not make a shared pipe
+// non-blocking, and a full or closed stream must neither delay the killing of COMMAND nor change the exit code.
 import { execFileSync } from 'node:child_process'
 import { closeSync, constants, openSync, readFileSync, readSync, writeFileSync, writeSync } from 'node:fs'
 import { afterAll, beforeAll, describe, it } from 'vitest'
@@ -19,19 +20,19 @@ import { freezeHolder } from './store-lock.js'
 
 const NODE = `"${process.execPath}"`
 
-/** `line` has the arguments and redirections. */
-const startLine = (at: Workspace, line: string): RunningProcess =>
-  at.spawn('sh', ['-c', `exec ${NODE} "${CLI_PATH}" ${line}`])
+/** Starts `holdfast` through a shell. `line` has the arguments and redirections. */
+const startInShell = (workspace: Workspace, line: string): RunningProcess =>
+  workspace.spawn('sh', ['-c', `exec ${NODE} "${CLI_PATH}" ${line}`])
 
 /** Creates the named pipe `pipe`, and returns a non-blocking descriptor for both of its ends. */
-function openPipe(at: Workspace, onTestFinished: OnTestFinished): number {
-  execFileSync('mkfifo', [at.file('pipe')])
-  const fd = openSync(at.file('pipe'), constants.O_RDWR | constants.O_NONBLOCK)
+function openPipe(workspace: Workspace, onTestFinished: OnTestFinished): number {
+  execFileSync('mkfifo', [workspace.file('pipe')])
+  const fd = openSync(workspace.file('pipe'), constants.O_RDWR | constants.O_NONBLOCK)
   onTestFinished(() => closeSync(fd))
   return fd
 }
 
-function untilItWouldBlock(transfer: () => void): void {
+function repeatUntilWouldBlock(transfer: () => void): void {
   try {
     for (;;) transfer()
   } catch (error) {
@@ -40,39 +41,44 @@ function untilItWouldBlock(transfer: () => void): void {
 }
 
 /** Returns a function that empties the pipe, and returns all text that has arrived so far. */
-function readerOf(fd: number): () => string {
+function createPipeReader(fd: number): () => string {
   const buffer = Buffer.alloc(4096)
   let text = ''
   return () => {
-    untilItWouldBlock(() => {
+    repeatUntilWouldBlock(() => {
       text += buffer.toString('utf8', 0, readSync(fd, buffer))
     })
     return text
   }
 }
 
-it('a text that is larger than a non-blocking pipe arrives whole', async ({ expect, onTestFinished }) => {
-  const at = createWorkspace(onTestFinished)
-  const read = readerOf(openPipe(at, onTestFinished))
-  const text = Array.from({ length: 50_000 }, (_, n) => n).join()
-  writeFileSync(at.file('text'), text)
+it('output that is larger than the buffer of a non-blocking pipe arrives complete', async ({
+  expect,
+  onTestFinished,
+}) => {
+  const workspace = createWorkspace(onTestFinished)
+  const read = createPipeReader(openPipe(workspace, onTestFinished))
+  const text = Array.from({ length: 50_000 }, (_, index) => index).join()
+  writeFileSync(workspace.file('text'), text)
   writeFileSync(
-    at.file('writer.mjs'),
+    workspace.file('writer.mjs'),
     `import { readFileSync } from 'node:fs'
     import { leavePipesBlocking } from '${new URL('../../build/modules/cli/streams.js', import.meta.url)}'
     process.stdout // makes the pipe non-blocking
     leavePipesBlocking()
     process.stdout.write(readFileSync('text'))`,
   )
-  const writer = at.spawn('sh', ['-c', `exec ${NODE} writer.mjs >pipe`])
+
+  const writer = workspace.spawn('sh', ['-c', `exec ${NODE} writer.mjs >pipe`])
   await waitUntil('the writer has exited', () => read() !== '' && !isProcessAlive(writer.pid))
+
   expect(read().length).toBe(text.length)
   expect(read()).toBe(text)
 })
 
-describe.concurrent('while it waits for its turn', () => {
+describe.concurrent('while holdfast waits for the key or the next run', () => {
   requires('linux')
-  // The Redis clients use `process.stderr` when they load.
+  // The store is Redis because its clients use `process.stderr` when they load, which makes a pipe non-blocking.
   let server: RedisServer
   beforeAll(async () => {
     server = await RedisServer.start()
@@ -84,17 +90,20 @@ describe.concurrent('while it waits for its turn', () => {
     ['elect b', 'a pipe', '>pipe 2>&1'],
     ['schedule c @yearly', 'a pipe', '>pipe 2>&1'],
     ['run d --wait forever', 'sockets', ''],
-  ] as const)('%s leaves %s blocking', async ([words, , redirection], { expect, onTestFinished }) => {
-    const at = createWorkspace(onTestFinished)
-    at.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
-    openPipe(at, onTestFinished)
-    const [command, key = ''] = words.split(' ')
-    if (command !== 'schedule') await startHolder(at, key)
-    const { pid } = startLine(at, `${words} -- true ${redirection}`)
-    await waitUntil('it waits', async () =>
-      /waitedMs|"schedule"/.test((await at.holdfast('show', key, '--json')).stdout),
+  ] as const)('%s leaves %s blocking', async ([commandLine, , redirection], { expect, onTestFinished }) => {
+    const workspace = createWorkspace(onTestFinished)
+    workspace.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
+    openPipe(workspace, onTestFinished)
+
+    const [command, key = ''] = commandLine.split(' ')
+    if (command !== 'schedule') await startHolder(workspace, key)
+    const { pid } = startInShell(workspace, `${commandLine} -- true ${redirection}`)
+    await waitUntil('holdfast is waiting', async () =>
+      /waitedMs|"schedule"/.test((await workspace.holdfast('show', key, '--json')).stdout),
     )
+
     for (const fd of [1, 2]) {
+      // The kernel prints a descriptor's flags in octal.
       const [, flags = ''] = /^flags:\s+(\d+)/m.exec(readFileSync(`/proc/${pid}/fdinfo/${fd}`, 'utf8')) ?? []
       expect(Number.parseInt(flags, 8) & constants.O_NONBLOCK).toBe(0)
     }
@@ -102,61 +111,78 @@ describe.concurrent('while it waits for its turn', () => {
 })
 
 describe.concurrent('with a full stderr', () => {
-  /** A process that only SIGKILL ends. */
-  const STUBBORN = `sh -c 'trap "" TERM; echo $$ > pid; exec sleep 600'`
+  /** A command that ignores SIGTERM, and writes its pid to a file. */
+  const STUBBORN_SHELL = `sh -c 'trap "" TERM; echo $$ > pid; exec sleep 600'`
 
-  /** `prefix` is shell code before the command, which has the same stderr. */
-  async function start(onTestFinished: OnTestFinished, options: string, { prefix = '', command = STUBBORN } = {}) {
-    const at = createWorkspace(onTestFinished)
-    const fd = openPipe(at, onTestFinished)
-    untilItWouldBlock(() => writeSync(fd, Buffer.alloc(4096)))
-    const run = at.spawn('sh', [
+  /** Starts `run` with a full pipe as its stderr. `prefix` is shell code that runs first, with the same stderr. */
+  async function startWithFullStderr(
+    onTestFinished: OnTestFinished,
+    options: string,
+    { prefix = '', command = STUBBORN_SHELL } = {},
+  ) {
+    const workspace = createWorkspace(onTestFinished)
+    const fd = openPipe(workspace, onTestFinished)
+    repeatUntilWouldBlock(() => writeSync(fd, Buffer.alloc(4096)))
+
+    const run = workspace.spawn('sh', [
       '-c',
       `exec 2>pipe; ${prefix} exec ${NODE} "${CLI_PATH}" run k ${options} -- ${command}`,
     ])
-    const pid = await waitUntil('the command runs', () => Number(at.read('pid')) || false)
-    const read = readerOf(fd)
-    const readUntil = (words: string) => waitUntil(`stderr has "${words}"`, () => read().includes(words))
-    return { at, run, pid, readUntil }
+    const commandPid = await waitUntil('the command runs', () => Number(workspace.read('pid')) || false)
+
+    const read = createPipeReader(fd)
+    const readUntil = (text: string) => waitUntil(`stderr has "${text}"`, () => read().includes(text))
+    return { workspace, run, commandPid, readUntil }
   }
 
-  /** Node makes the pipe non-blocking. */
+  /** The same command in Node, which makes the pipe non-blocking when it reads `process.stderr`. */
   const STUBBORN_NODE = `${NODE} -e 'process.stderr; process.on("SIGTERM", () => {})
     setInterval(() => {}, 1e6); fs.writeFileSync("pid", String(process.pid))'`
 
   it.for([
-    ['blocking', STUBBORN],
+    ['blocking', STUBBORN_SHELL],
     ['non-blocking', STUBBORN_NODE],
   ])(
-    'that is %s, the watchdog kills COMMAND after holdfast was killed, and no line is lost',
+    'the watchdog kills COMMAND after holdfast was killed, and its message is not lost (%s pipe)',
     async ([, command], { onTestFinished }) => {
-      const { run, pid, readUntil } = await start(onTestFinished, '--ttl 1h --grace 100ms', { command })
+      const { run, commandPid, readUntil } = await startWithFullStderr(onTestFinished, '--ttl 1h --grace 100ms', {
+        command,
+      })
+
       run.kill('SIGKILL')
-      await waitUntil('the command is killed', () => !isProcessAlive(pid))
+
+      await waitUntil('the command is killed', () => !isProcessAlive(commandPid))
       await readUntil('is gone: stopping its command')
     },
   )
 
   it('the watchdog kills COMMAND if holdfast is frozen', async ({ onTestFinished }) => {
-    const { at, run, pid } = await start(onTestFinished, SHORT_TTL.join(' '))
-    await freezeHolder(at, run.pid)
-    await waitUntil('the command is killed', () => !isProcessAlive(pid))
+    const { workspace, run, commandPid } = await startWithFullStderr(onTestFinished, SHORT_TTL.join(' '))
+
+    await freezeHolder(workspace, run.pid)
+
+    await waitUntil('the command is killed', () => !isProcessAlive(commandPid))
   })
 
-  // Without a store, holdfast names the default file before it starts COMMAND.
+  // Without HOLDFAST_STORE, holdfast logs the default file, so it writes to the full pipe before it starts COMMAND.
   it.for([
     ['blocking', 'unset HOLDFAST_STORE;'],
     [
       'non-blocking',
+      // A Node process makes the pipe non-blocking, and is killed before it can restore the flag.
       `unset HOLDFAST_STORE; (${NODE} -e 'process.stdout; process.kill(process.pid, "SIGKILL")' >&3; :) 3>&2 2>/dev/null;`,
     ],
   ])(
-    'that is %s, a revoke still stops COMMAND, and no line is lost',
+    'a revoke still stops COMMAND, and no message is lost (%s pipe)',
     async ([, prefix], { expect, onTestFinished }) => {
-      const { at, run, pid, readUntil } = await start(onTestFinished, SHORT_TTL.join(' '), { prefix })
-      at.env.HOLDFAST_STORE = undefined
-      await at.holdfast('revoke', 'k')
-      await waitUntil('the command is killed', () => !isProcessAlive(pid))
+      const { workspace, run, commandPid, readUntil } = await startWithFullStderr(onTestFinished, SHORT_TTL.join(' '), {
+        prefix,
+      })
+      workspace.env.HOLDFAST_STORE = undefined
+
+      await workspace.holdfast('revoke', 'k')
+
+      await waitUntil('the command is killed', () => !isProcessAlive(commandPid))
       await readUntil('using sqlite:')
       await readUntil('COMMAND was terminated')
       expect((await run.exited).code).toBe(79)
@@ -165,8 +191,8 @@ describe.concurrent('with a full stderr', () => {
 })
 
 describe.concurrent('with a closed stdout', () => {
-  /** Runs the command with a socket as its stdout, which is closed before the command starts. */
-  const PARENT = `const child = require('node:child_process').spawn(process.execPath, process.argv.slice(1))
+  /** Runs the CLI with a socket as its stdout, and closes that socket before the CLI has started. */
+  const PARENT_SCRIPT = `const child = require('node:child_process').spawn(process.execPath, process.argv.slice(1))
     child.stdout.destroy()
     child.on('exit', process.exit)`
 
@@ -178,13 +204,18 @@ describe.concurrent('with a closed stdout', () => {
     ['show of an unknown key', 1, ['show', 'k']],
     ['ls', 0, ['ls']],
   ])('%s exits with %i', async ([, code, args], { expect, onTestFinished }) => {
-    const parent = createWorkspace(onTestFinished).spawn(process.execPath, ['-e', PARENT, CLI_PATH, ...args])
+    const parent = createWorkspace(onTestFinished).spawn(process.execPath, ['-e', PARENT_SCRIPT, CLI_PATH, ...args])
+
     expect((await parent.exited).code).toBe(code)
   })
 })
 
-it('a stdout that rejects every write leaves the exit code of a failed COMMAND', async ({ expect, onTestFinished }) => {
+it('run passes on the exit code of a failed COMMAND even if stdout rejects every write', async ({
+  expect,
+  onTestFinished,
+}) => {
   requires('/dev/full')
-  const run = startLine(createWorkspace(onTestFinished), `run k -- sh -c 'exit 3' >/dev/full`)
+  const run = startInShell(createWorkspace(onTestFinished), `run k -- sh -c 'exit 3' >/dev/full`)
+
   expect((await run.exited).code).toBe(3)
 })

@@ -1,4 +1,5 @@
-// Units: durations, escapes, tables, store URLs, the durations of `run`.
+// Unit tests of the CLI's parsing and formatting: durations, escaped names, tables, the margin and grace period of
+// `run`, and store URLs.
 import { homedir, userInfo } from 'node:os'
 import { join, resolve } from 'node:path'
 import { describe, expect, it, vi } from 'vitest'
@@ -10,9 +11,10 @@ import { openStoreUrl } from '../../src/cli/stores/index.js'
 import { sqliteUrlToPath } from '../../src/cli/stores/sqlite/url.js'
 import { escapeName, escapeUnprintable, formatExactDuration, formatTable, roughDuration } from '../../src/cli/text.js'
 
-const usage = (message: RegExp) => expect.objectContaining({ exitCode: 64, message: expect.stringMatching(message) })
+const usageError = (message: RegExp) =>
+  expect.objectContaining({ exitCode: 64, message: expect.stringMatching(message) })
 
-function thrownBy(run: () => unknown): unknown {
+function captureError(run: () => unknown): unknown {
   try {
     run()
   } catch (error) {
@@ -45,7 +47,7 @@ describe('durations', () => {
     ['PT0.5S', 500],
     ['P1DT2H3M', 93_780_000],
     ['600h', 2_160_000_000], // above 2^31 - 1 ms
-  ])('reads %s', (text, ms) => {
+  ])('parseDuration reads "%s" as %i ms', (text, ms) => {
     expect(parseDuration('--x', text)).toBe(ms)
   })
 
@@ -68,19 +70,24 @@ describe('durations', () => {
     '30S',
     '1s2s',
     '٣s',
-  ])('refuses %j', (text) => {
-    expect(thrownBy(() => parseDuration('--x', text))).toEqual(usage(/^--x /))
+  ])('parseDuration rejects %j with a usage error that names the option', (text) => {
+    expect(captureError(() => parseDuration('--x', text))).toEqual(usageError(/^--x /))
   })
 
-  it('reads every number of days and weeks with two decimals up to 200 exactly', () => {
+  it('parseDuration has no rounding error for any number of days or weeks below 200 with two decimals', () => {
+    // A hundredth of a day has 864,000 ms, and a hundredth of a week has 6,048,000 ms.
     const isExact = (hundredths: number) =>
       parseDuration('--x', `${hundredths / 100}d`) === hundredths * 864_000 &&
       parseDuration('--x', `${hundredths / 100}w`) === hundredths * 6_048_000
+
     expect([...Array(20_000).keys()].filter((hundredths) => !isExact(hundredths))).toEqual([])
   })
 
-  it('writes them as options would, and roughly', () => {
+  it('formatExactDuration writes a duration as a user would type it in an option', () => {
     expect([750, 1_000, 90_000, 3_600_000, 0].map(formatExactDuration)).toEqual(['750ms', '1s', '90s', '1h', '0ms'])
+  })
+
+  it('roughDuration rounds a duration to a readable unit', () => {
     expect([0, 0.2, 950, 29_460, 300_000, 9_000_000].map(roughDuration)).toEqual([
       '0 ms',
       '1 ms',
@@ -92,44 +99,44 @@ describe('durations', () => {
   })
 })
 
-describe('names', () => {
-  it('are printed with control characters escaped, and stay distinct', () => {
+describe('output', () => {
+  it('control characters are escaped, different names stay distinct, and printable text is unchanged', () => {
     expect(escapeUnprintable('a\x1b[2J\x9bb\u200b\u2028')).toBe('a\\u{1b}[2J\\u{9b}b\\u{200b}\\u{2028}')
     expect(escapeName('\\u{1b}')).not.toBe(escapeName('\x1b'))
     expect(escapeUnprintable('plain text, ü 漢 🎉')).toBe('plain text, ü 漢 🎉')
   })
 
-  it('stand in aligned columns, numbers to the right', () => {
-    expect(
-      formatTable(
-        ['A', 'N'],
-        [
-          ['long', '1'],
-          ['x', '100'],
-        ],
-        new Set(['N']),
-      ),
-    ).toBe('A       N\nlong    1\nx     100\n')
+  it('formatTable aligns its columns, and right-aligns the chosen ones', () => {
+    const rows = [
+      ['long', '1'],
+      ['x', '100'],
+    ]
+
+    expect(formatTable(['A', 'N'], rows, new Set(['N']))).toBe('A       N\nlong    1\nx     100\n')
   })
 })
 
-describe('the durations of run', () => {
+describe('the margin and grace period of run', () => {
   it.each([
     [3_000, 1_000, 500],
     [5_000, 1_000, 500],
     [30_000, 6_000, 3_000],
     [600_000, 120_000, 10_000],
-  ])('of a ttl of %i ms are a margin of %i and a grace of %i', (ttlMs, marginMs, graceMs) => {
+  ])('a TTL of %i ms gives a margin of %i ms and a default grace period of %i ms', (ttlMs, marginMs, graceMs) => {
     expect(resolveJobDurations(ttlMs, undefined)).toEqual({ ttlMs, marginMs, graceMs })
   })
 
-  it('leave 250 ms between SIGKILL and the expiry', () => {
+  it('--grace must leave 250 ms between SIGKILL and the expiry', () => {
+    // A TTL of 30 s has a margin of 6,000 ms.
     expect(resolveJobDurations(30_000, 5_750).graceMs).toBe(5_750)
-    expect(thrownBy(() => resolveJobDurations(30_000, 5_751))).toEqual(
-      usage(/^--grace must be at most 5750ms with --ttl 30s/),
+    expect(captureError(() => resolveJobDurations(30_000, 5_751))).toEqual(
+      usageError(/^--grace must be at most 5750ms with --ttl 30s/),
     )
-    expect(thrownBy(() => resolveJobDurations(2_999, undefined))).toEqual(
-      usage(/^--ttl must be at least 3s, got 2999ms/),
+  })
+
+  it('a --ttl below 3s is rejected', () => {
+    expect(captureError(() => resolveJobDurations(2_999, undefined))).toEqual(
+      usageError(/^--ttl must be at least 3s, got 2999ms/),
     )
   })
 })
@@ -147,7 +154,7 @@ describe('store URLs', () => {
     ['sqlite:~/x.db', join(homedir(), 'x.db')],
     ['sqlite:/a%20b%25%23%3F/x.db', '/a b%#?/x.db'],
     ['sqlite:/a b/ü.db', '/a b/ü.db'],
-  ])('%s names a file', (url, path) => {
+  ])('%s refers to the file %s', (url, path) => {
     expect(sqliteUrlToPath(url)).toBe(path)
   })
 
@@ -181,14 +188,15 @@ describe('store URLs', () => {
     ['db.example.com/shop', /; for a server/],
     ['//db:6379', /; for a server/],
     ['/run/redis.sock', /; for a server/],
-  ])('%s is refused, and no password is repeated', async (url, message) => {
+  ])('"%s" is rejected with a usage error that contains no password', async (url, message) => {
     const error = await openStoreUrl(url).catch((thrown: unknown) => thrown)
+
     expect(error).toBeInstanceOf(CliError)
-    expect(error).toEqual(usage(message))
+    expect(error).toEqual(usageError(message))
     expect((error as Error).message).not.toContain('secret')
   })
 
-  it('the default is in the home directory of the user, also when HOME is empty', () => {
+  it("the default store is in the user's home directory, even if HOME is empty", () => {
     vi.stubEnv('HOME', '')
     expect(sqliteUrlToPath(chooseStore(undefined, {}).url)).toMatch(userInfo().homedir)
     vi.unstubAllEnvs()
@@ -196,10 +204,17 @@ describe('store URLs', () => {
 
   it('the URL of the default store survives special characters in its path', () => {
     const { url, isDefault } = chooseStore(undefined, { XDG_STATE_HOME: '/odd %23 #?/x' })
+
     expect(isDefault).toBe(true)
     if (process.platform === 'linux') expect(sqliteUrlToPath(url)).toBe('/odd %23 #?/x/holdfast/leases.db')
+  })
+
+  it('HOLDFAST_STORE replaces the default store, and --store overrides HOLDFAST_STORE', () => {
     expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:a', isDefault: false })
     expect(chooseStore('sqlite:b', { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:b', isDefault: false })
+  })
+
+  it('trailing whitespace in HOLDFAST_STORE is ignored', () => {
     expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:a \r' }).url).toBe('sqlite:a')
   })
 })

@@ -7,10 +7,12 @@ it.each([
   [`the run was abandoned. ${REPEAT_CAUTION}`, 'the run was abandoned. Caution: the job must be safe to run twice'],
   ['it failed: an inspection was not sent: the server is down', 'it failed: the server is down'],
   ['a release was not sent: the server is down', 'a release was not sent: the server is down'],
-])('the warning "%s" is logged as "%s"', (message, logged) => {
+])('the warning "%s" is logged as "%s"', (message, expectedText) => {
   const write = vi.spyOn(process.stderr, 'write').mockReturnValue(true)
+
   logHoldfastWarning({ name: 'HoldfastWarning', message, code: 'CODE' })
   const output = write.mock.calls.join('')
   write.mockRestore()
-  expect(output).toBe(`holdfast: warning: ${logged} [CODE]\n`)
+
+  expect(output).toBe(`holdfast: warning: ${expectedText} [CODE]\n`)
 })

@@ -17,59 +17,75 @@ import { freezeHolder } from '../store-lock.js'
 
 const LONG_TTL = ['--ttl', '1h']
 
-const leaders = (at: Workspace) => parseOrderedTokens(at.lines('beats')).length
+/** Counts the terms in which a command has written. Throws if two terms overlap. */
+const countTerms = (workspace: Workspace) => parseOrderedTokens(workspace.lines('beats')).length
 
-async function leaderAndStandby(at: Workspace, ttl: readonly string[], command = heartbeatCommand({ stubborn: true })) {
-  const leader = at.start('elect', 'k', '--holder', 'first', ...ttl, '--', ...command)
-  await waitUntil('the first process leads', () => leaders(at) === 1)
-  const standby = at.start('elect', 'k', '--holder', 'second', ...LONG_TTL, '--', ...heartbeatCommand())
-  await waitForWaiter(at, 'k', 'second')
+/** Starts the leader "first", then the standby "second". By default, the leader's command ignores SIGTERM. */
+async function startLeaderAndStandby(
+  workspace: Workspace,
+  leaderOptions: readonly string[],
+  command = heartbeatCommand({ stubborn: true }),
+) {
+  const leader = workspace.start('elect', 'k', '--holder', 'first', ...leaderOptions, '--', ...command)
+  await waitUntil('the first process leads', () => countTerms(workspace) === 1)
+
+  const standby = workspace.start('elect', 'k', '--holder', 'second', ...LONG_TTL, '--', ...heartbeatCommand())
+  await waitForWaiter(workspace, 'k', 'second')
   return { leader, standby }
 }
 
-it.concurrent('after kill -9 of the leader its command is ended, and then the standby takes over', async ({
+it.concurrent('after kill -9 of the leader, its command is terminated before the standby takes over', async ({
   expect,
   onTestFinished,
 }) => {
-  const at = createWorkspace(onTestFinished)
-  const { leader, standby } = await leaderAndStandby(at, SHORT_TTL)
+  const workspace = createWorkspace(onTestFinished)
+  const { leader, standby } = await startLeaderAndStandby(workspace, SHORT_TTL)
+
   leader.kill('SIGKILL')
-  await waitUntil('the standby leads', () => leaders(at) === 2)
+  await waitUntil('the standby leads', () => countTerms(workspace) === 2)
+
   standby.kill('SIGINT')
   expect((await standby.exited).code).toBe(0)
-  await waitForNoProcess(at)
-  expect(leaders(at)).toBe(2)
+  await waitForNoProcess(workspace)
+  expect(countTerms(workspace)).toBe(2)
 })
 
 it.concurrent('a frozen leader is replaced, stands by when it resumes, and can lead again', async ({
   expect,
   onTestFinished,
 }) => {
-  const at = createWorkspace(onTestFinished)
-  const { leader, standby } = await leaderAndStandby(at, SHORT_TTL)
-  await freezeHolder(at, leader.pid)
-  await waitUntil('the standby leads', () => leaders(at) === 2)
+  const workspace = createWorkspace(onTestFinished)
+  const { leader, standby } = await startLeaderAndStandby(workspace, SHORT_TTL)
+
+  await freezeHolder(workspace, leader.pid)
+  await waitUntil('the standby leads', () => countTerms(workspace) === 2)
+
   leader.kill('SIGCONT')
-  await waitForWaiter(at, 'k', 'first')
-  expect(leaders(at)).toBe(2)
+  await waitForWaiter(workspace, 'k', 'first')
+  expect(countTerms(workspace)).toBe(2)
+
   standby.kill('SIGTERM')
-  await waitUntil('the first process leads again', () => leaders(at) === 3)
+  await waitUntil('the first process leads again', () => countTerms(workspace) === 3)
 })
 
-it.concurrent('a leader that loses the store ends its command, leads again, and can exit without the store', async ({
+it.concurrent('in a store outage, a leader stops its command, leads again afterwards, and can still exit', async ({
   expect,
   onTestFinished,
 }) => {
   const server = await RedisServer.start()
   onTestFinished(() => server.stop())
-  const at = createWorkspace(onTestFinished)
-  at.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
-  const leader = at.start('elect', 'k', ...SHORT_TTL, '--', ...heartbeatCommand())
-  await waitUntil('it leads', () => leaders(at) === 1)
+  const workspace = createWorkspace(onTestFinished)
+  workspace.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
+
+  const leader = workspace.start('elect', 'k', ...SHORT_TTL, '--', ...heartbeatCommand())
+  await waitUntil('the process leads', () => countTerms(workspace) === 1)
+
   await server.freeze()
-  await waitUntil('its command has ended', () => at.processes().length === 1)
+  await waitUntil('only the holdfast process is left', () => workspace.processes().length === 1)
+
   await server.thaw()
-  await waitUntil('it leads again', () => leaders(at) === 2)
+  await waitUntil('the process leads again', () => countTerms(workspace) === 2)
+
   await server.freeze()
   leader.kill('SIGTERM')
   expect((await leader.exited).code).toBe(0)
@@ -79,68 +95,89 @@ it.concurrent('revoke --wait returns when the leader has stopped, although the s
   expect,
   onTestFinished,
 }) => {
-  const at = createWorkspace(onTestFinished)
+  const workspace = createWorkspace(onTestFinished)
   // The leader learns of the revocation at its next renewal.
-  const { leader } = await leaderAndStandby(at, ['--ttl', '30s', '--grace', '200ms'])
-  const { code, stdout } = await at.holdfast('revoke', 'k', '--wait')
-  expect(at.processes().filter(({ command }) => command.startsWith('sh -c trap'))).toEqual([])
-  expect([code, stdout]).toEqual([0, expect.stringMatching(/^revoked k, .*\nk is not held by first any more\n$/)])
-  await waitUntil('the standby leads', () => leaders(at) === 2)
-  await waitForWaiter(at, 'k', 'first')
+  const { leader } = await startLeaderAndStandby(workspace, ['--ttl', '30s', '--grace', '200ms'])
+
+  const { code, stdout } = await workspace.holdfast('revoke', 'k', '--wait')
+
+  // Only the leader's command has a trap.
+  expect(workspace.processes().filter(({ command }) => command.startsWith('sh -c trap'))).toEqual([])
+  expect(code).toBe(0)
+  expect(stdout).toMatch(/^revoked k, .*\nk is not held by first any more\n$/)
+
+  await waitUntil('the standby leads', () => countTerms(workspace) === 2)
+  await waitForWaiter(workspace, 'k', 'first')
   expect(leader.stderr()).toMatch(/revoked.*COMMAND was terminated/)
 })
 
-it('after SIGTERM the command may finish, beyond --grace, and only then is the lease released', async () => {
-  const at = createWorkspace()
+it('after SIGTERM, elect holds the lease until its command has finished, even beyond --grace', async () => {
+  const workspace = createWorkspace()
   const script = `trap 'echo term >> log' TERM; echo start >> log; while [ ! -e go ]; do sleep 0.05; done; echo end >> log`
-  const leader = at.start('elect', 'k', '--ttl', '1h', '--grace', '0s', '--', 'sh', '-c', script)
-  await waitUntil('the command runs', () => at.lines('log').length === 1)
+  const leader = workspace.start('elect', 'k', '--ttl', '1h', '--grace', '0s', '--', 'sh', '-c', script)
+  await waitUntil('the command runs', () => workspace.lines('log').length === 1)
+
+  // The command logs the signal and keeps running, while another process queues for the key.
   leader.kill('SIGTERM')
-  await waitUntil('the command has the signal', () => at.lines('log').length === 2)
-  const next = at.start('run', 'k', '--holder', 'next', '--wait', '1m', '--', 'sh', '-c', 'echo next >> log')
-  await waitForWaiter(at, 'k', 'next')
-  writeFileSync(at.file('go'), '')
-  expect([(await leader.exited).code, (await next.exited).code]).toEqual([0, 0])
-  expect(at.lines('log')).toEqual(['start', 'term', 'end', 'next'])
+  await waitUntil('the command has received the signal', () => workspace.lines('log').length === 2)
+  const next = workspace.start('run', 'k', '--holder', 'next', '--wait', '1m', '--', 'sh', '-c', 'echo next >> log')
+  await waitForWaiter(workspace, 'k', 'next')
+
+  writeFileSync(workspace.file('go'), '')
+  expect((await leader.exited).code).toBe(0)
+  expect((await next.exited).code).toBe(0)
+  expect(workspace.lines('log')).toEqual(['start', 'term', 'end', 'next'])
 })
 
 it('a standby exits with 0 on SIGTERM, and leaves the queue', async () => {
-  const at = createWorkspace()
-  const { standby } = await leaderAndStandby(at, LONG_TTL)
+  const workspace = createWorkspace()
+  const { standby } = await startLeaderAndStandby(workspace, LONG_TTL)
+
   standby.kill('SIGTERM')
+
   expect(await standby.exited).toMatchObject({ code: 0, stdout: '', stderr: '' })
-  expect(JSON.parse((await at.holdfast('show', 'k', '--json')).stdout)).toMatchObject({ holder: 'first', waiters: [] })
+  expect(JSON.parse((await workspace.holdfast('show', 'k', '--json')).stdout)).toMatchObject({
+    holder: 'first',
+    waiters: [],
+  })
 })
 
 it('a SIGUSR1 that a standby receives does not kill the command that it starts later', async () => {
-  const at = createWorkspace()
-  const { leader, standby } = await leaderAndStandby(at, LONG_TTL, heartbeatCommand())
+  const workspace = createWorkspace()
+  const { leader, standby } = await startLeaderAndStandby(workspace, LONG_TTL, heartbeatCommand())
+
   standby.kill('SIGUSR1')
   leader.kill('SIGTERM')
   await waitUntil(
     'the standby has led for a while',
-    () => leaders(at) > 1 && new Set(at.lines('beats').slice(-6)).size === 1,
+    () => countTerms(workspace) > 1 && new Set(workspace.lines('beats').slice(-6)).size === 1,
   )
-  expect([leaders(at), standby.stderr()]).toEqual([2, ''])
+
+  // A killed command would be reported, and restarted in a third term.
+  expect(countTerms(workspace)).toBe(2)
+  expect(standby.stderr()).toBe('')
 })
 
-it('a failing command is restarted with a new token and a growing pause', async () => {
-  const at = createWorkspace()
-  const leader = at.start('elect', 'k', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN >> beats; exit 3')
-  await waitUntil('it has failed twice', () => leader.stderr().split('\n').length > 2)
+it('a failing command is restarted with a new token and a growing delay', async () => {
+  const workspace = createWorkspace()
+  const leader = workspace.start('elect', 'k', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN >> beats; exit 3')
+
+  await waitUntil('the command has failed twice', () => leader.stderr().split('\n').length > 2)
+
   expect(leader.stderr().split('\n').slice(0, 2)).toEqual(
-    [1, 2].map((pause) => `holdfast: COMMAND exited with 3; trying again in ${pause} s`),
+    [1, 2].map((seconds) => `holdfast: COMMAND exited with 3; trying again in ${seconds} s`),
   )
-  expect(leaders(at)).toBeGreaterThanOrEqual(2)
+  expect(countTerms(workspace)).toBeGreaterThanOrEqual(2)
 })
 
-it('a command that is missing or not executable is reported before the store is opened', async () => {
-  const at = createWorkspace()
-  writeFileSync(at.file('plain'), '')
-  expect(await at.holdfast('elect', 'k', '--', 'missing')).toMatchObject({
+it('elect reports a missing or non-executable command before it opens the store', async () => {
+  const workspace = createWorkspace()
+  writeFileSync(workspace.file('plain'), '')
+
+  expect(await workspace.holdfast('elect', 'k', '--', 'missing')).toMatchObject({
     code: 127,
     stderr: 'holdfast: "missing" was not found: check its name and PATH\n',
   })
-  expect((await at.holdfast('elect', 'k', '--', './plain')).code).toBe(126)
-  expect(at.read('leases.db')).toBe('')
+  expect((await workspace.holdfast('elect', 'k', '--', './plain')).code).toBe(126)
+  expect(workspace.read('leases.db')).toBe('')
 })

@@ -1,4 +1,5 @@
-// `check`, the problems in `ls`, the runs in `show`, and an operator's actions, on a SQLite file.
+// An operator's commands for schedules and elections, on a SQLite file: `check`, `ls` and `show` report problems and
+// runs, and `run-now`, `pause`, `resume` and `forget` act on them.
 import { expect, it } from 'vitest'
 import { rerunCommand } from '../../../src/tasks/schedule/rerun-command.js'
 import { parseWithShell } from '../../core/shell-arguments.js'
@@ -6,119 +7,164 @@ import { waitUntil } from '../../servers/waiting.js'
 import { createWorkspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-it('a failing job is a problem in check and ls, shows its runs, and can be paused and requested', async () => {
-  const at = createWorkspace()
+/** So rare that a job runs only when a test requests it. */
+const ON_LEAP_DAYS = '0 0 29 2 *'
+
+it('check, ls and show report a failing job, and pause, run-now and resume act on it', async () => {
+  const workspace = createWorkspace()
   const noTasks = expect.stringMatching(/^no problems, 0 tasks seen\. If you use .* check the store URL/)
-  expect(await runCliInProcess(at, 'check')).toMatchObject({ code: 0, stdout: noTasks })
-  const worker = at.start('schedule', 'job', '* * * * * *', '--holder', 'a', '--', 'sh', '-c', 'exit 3')
-  await waitUntil('a failure', () => worker.stderr().includes('exited with 3'))
-  await waitUntil('a problem', async () => (await runCliInProcess(at, 'check')).code === 1)
-  expect(await runCliInProcess(at, 'forget', 'job')).toMatchObject({
+  expect(await runCliInProcess(workspace, 'check')).toMatchObject({ code: 0, stdout: noTasks })
+
+  // While its worker is running, the job cannot be forgotten.
+  const worker = workspace.start('schedule', 'job', '* * * * * *', '--holder', 'a', '--', 'sh', '-c', 'exit 3')
+  await waitUntil('a run has failed', () => worker.stderr().includes('exited with 3'))
+  await waitUntil('check reports a problem', async () => (await runCliInProcess(workspace, 'check')).code === 1)
+  expect(await runCliInProcess(workspace, 'forget', 'job')).toMatchObject({
     code: 75,
     stderr: expect.stringContaining('in use by a'),
   })
   worker.kill('SIGTERM')
   await worker.exited
 
-  const check = await runCliInProcess(at, 'check', '--json')
+  // The failure is still reported after the worker has exited.
+  const check = await runCliInProcess(workspace, 'check', '--json')
   const command = expect.stringMatching(/^holdfast run-now job --scheduled-for \S+Z$/)
   const problem = { name: 'Run failed', key: 'job', detail: expect.stringContaining('COMMAND exited with 3'), command }
   const { problems, taskCount } = JSON.parse(check.stdout)
-  expect([check.code, problems[0], taskCount]).toEqual([1, problem, 1])
-  expect((await runCliInProcess(at, 'check')).stdout).toMatch(
+  expect(check.code).toBe(1)
+  expect(problems[0]).toEqual(problem)
+  expect(taskCount).toBe(1)
+  expect((await runCliInProcess(workspace, 'check')).stdout).toMatch(
     /\n +holdfast run-now job --scheduled-for \S+Z\n.*\nRun failed: fix .*run-now; the job must be safe to run twice/s,
   )
-  expect((await runCliInProcess(at, 'ls')).stdout).toMatch(/^PROBLEM +KEY +DETAIL\nRun failed +job /)
+  expect((await runCliInProcess(workspace, 'ls')).stdout).toMatch(/^PROBLEM +KEY +DETAIL\nRun failed +job /)
 
-  expect(await runCliInProcess(at, 'pause', 'job')).toMatchObject({ code: 0, stdout: 'job is paused\n' })
-  expect(await runCliInProcess(at, 'check')).toMatchObject({ code: 0, stdout: 'no problems, 1 task seen\n' })
-  expect((await runCliInProcess(at, 'run-now', 'job')).code).toBe(0)
-  const { stdout } = await runCliInProcess(at, 'show', 'job')
+  // The failure of a paused job does not count as a problem.
+  expect(await runCliInProcess(workspace, 'pause', 'job')).toMatchObject({ code: 0, stdout: 'job is paused\n' })
+  expect(await runCliInProcess(workspace, 'check')).toMatchObject({ code: 0, stdout: 'no problems, 1 task seen\n' })
+
+  expect((await runCliInProcess(workspace, 'run-now', 'job')).code).toBe(0)
+  const { stdout } = await runCliInProcess(workspace, 'show', 'job')
   expect(stdout).toContain('schedule     * * * * * * (UTC)\n')
   expect(stdout).toMatch(/^next run +paused for \d+ \w+; a requested run has waited/m)
   expect(stdout).toMatch(/^\S+Z +failed .* a +COMMAND exited with 3$/m)
-  expect(await runCliInProcess(at, 'resume', 'job')).toMatchObject({ code: 0, stdout: 'job was resumed\n' })
+
+  expect(await runCliInProcess(workspace, 'resume', 'job')).toMatchObject({ code: 0, stdout: 'job was resumed\n' })
 })
 
-it('run-now --retry repeats the failed run with its time, and says if there is nothing to retry', async () => {
-  const at = createWorkspace()
-  const schedule = (script: string) => at.start('schedule', 'job', '0 0 29 2 *', '--', 'sh', '-c', script)
-  const shows = (text: RegExp) =>
-    waitUntil(`${text}`, async () => text.test((await runCliInProcess(at, 'show', 'job')).stdout))
-  const stop = (worker: ReturnType<typeof schedule>) => {
+it('run-now --retry repeats the failed run for its scheduled time, or says that none is left to retry', async () => {
+  const workspace = createWorkspace()
+  const startWorker = (script: string) => workspace.start('schedule', 'job', ON_LEAP_DAYS, '--', 'sh', '-c', script)
+  const waitUntilShown = (pattern: RegExp) =>
+    waitUntil(`show prints ${pattern}`, async () =>
+      pattern.test((await runCliInProcess(workspace, 'show', 'job')).stdout),
+    )
+  const stop = (worker: ReturnType<typeof startWorker>) => {
     worker.kill('SIGTERM')
     return worker.exited
   }
-  const first = schedule('true')
-  await shows(/^schedule /m)
-  await stop(first)
-  await runCliInProcess(at, 'run-now', 'job')
-  const broken = schedule('echo $HOLDFAST_SCHEDULED_FOR >> runs; exit 3')
-  await shows(/\(requested\) +failed/)
-  await stop(broken)
 
-  const [time] = at.lines('runs')
-  expect((await runCliInProcess(at, 'show', 'job')).stdout).toContain(
-    `  holdfast run-now job --scheduled-for ${time}\nCaution: the job must be safe`,
+  // One worker registers the schedule, and the next one fails the requested run.
+  const firstWorker = startWorker('true')
+  await waitUntilShown(/^schedule /m)
+  await stop(firstWorker)
+  await runCliInProcess(workspace, 'run-now', 'job')
+  const failingWorker = startWorker('echo $HOLDFAST_SCHEDULED_FOR >> runs; exit 3')
+  await waitUntilShown(/\(requested\) +failed/)
+  await stop(failingWorker)
+
+  const [scheduledFor] = workspace.lines('runs')
+  expect((await runCliInProcess(workspace, 'show', 'job')).stdout).toContain(
+    `  holdfast run-now job --scheduled-for ${scheduledFor}\nCaution: the job must be safe`,
   )
-  expect((await runCliInProcess(at, 'show', 'job')).stdout).toMatch(/^failures +1$/m)
-  const retry = () => runCliInProcess(at, 'run-now', 'job', '--retry')
+  expect((await runCliInProcess(workspace, 'show', 'job')).stdout).toMatch(/^failures +1$/m)
+
+  // No worker is running, so the first retry is still pending when the second one is requested.
+  const retry = () => runCliInProcess(workspace, 'run-now', 'job', '--retry')
   expect(await retry()).toMatchObject({
     code: 0,
-    stdout: expect.stringContaining(`requested a retry of job for ${time}`),
+    stdout: expect.stringContaining(`requested a retry of job for ${scheduledFor}`),
   })
   expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('no retry was added') })
-  await shows(/; a retry of \S+Z has waited/)
-  schedule('echo $HOLDFAST_SCHEDULED_FOR >> runs')
-  await shows(/\(retry\) +ok/)
-  expect(at.lines('runs')).toEqual([time, time])
+  await waitUntilShown(/; a retry of \S+Z has waited/)
+
+  startWorker('echo $HOLDFAST_SCHEDULED_FOR >> runs')
+  await waitUntilShown(/\(retry\) +ok/)
+  expect(workspace.lines('runs')).toEqual([scheduledFor, scheduledFor])
   expect(await retry()).toMatchObject({ code: 1, stderr: expect.stringContaining('"job" has nothing to retry') })
 })
 
-it('run-now --scheduled-for runs a past time, says if another request is pending, and rejects wrong times', async () => {
-  const at = createWorkspace()
-  const schedule = () =>
-    at.start('schedule', "a's job", '0 0 29 2 *', '--', 'sh', '-c', 'echo $HOLDFAST_SCHEDULED_FOR >> runs')
-  const first = schedule()
-  await waitUntil('a record', async () => /^schedule /m.test((await runCliInProcess(at, 'show', "a's job")).stdout))
-  first.kill('SIGTERM')
-  await first.exited
-  const request = (...args: string[]) => runCliInProcess(at, 'run-now', "a's job", '--scheduled-for', ...args)
-  const rejected = (text: string) => ({ code: 64, stderr: expect.stringContaining(text) })
-  expect(await request('2999-01-01T00:00Z')).toMatchObject(rejected('--scheduled-for must not be in the future'))
-  expect(await request('2024-02-29T00:00')).toMatchObject(rejected('with a zone'))
-  expect(await request('2024-02-29T00:00Z', '--retry')).toMatchObject(rejected('cannot be used with'))
-  expect((await runCliInProcess(at, ...parseWithShell(rerunCommand('--retry', 1)))).stderr).toContain(
+it('run-now --scheduled-for backfills a run, says if a request is pending, and rejects invalid times', async () => {
+  const workspace = createWorkspace()
+  const startWorker = () =>
+    workspace.start('schedule', "a's job", ON_LEAP_DAYS, '--', 'sh', '-c', 'echo $HOLDFAST_SCHEDULED_FOR >> runs')
+  const firstWorker = startWorker()
+  await waitUntil('the schedule is registered', async () =>
+    /^schedule /m.test((await runCliInProcess(workspace, 'show', "a's job")).stdout),
+  )
+  firstWorker.kill('SIGTERM')
+  await firstWorker.exited
+
+  const requestRun = (...args: string[]) => runCliInProcess(workspace, 'run-now', "a's job", '--scheduled-for', ...args)
+  const usageError = (text: string) => ({ code: 64, stderr: expect.stringContaining(text) })
+  expect(await requestRun('2999-01-01T00:00Z')).toMatchObject(usageError('--scheduled-for must not be in the future'))
+  expect(await requestRun('2024-02-29T00:00')).toMatchObject(usageError('with a zone'))
+  expect(await requestRun('2024-02-29T00:00Z', '--retry')).toMatchObject(usageError('cannot be used with'))
+
+  // In the command that Holdfast suggests, a key that looks like an option is still read as the key.
+  expect((await runCliInProcess(workspace, ...parseWithShell(rerunCommand('--retry', 1)))).stderr).toContain(
     'has no schedule "--retry"',
   )
 
-  const time = '2024-02-29T00:00:00.000Z'
-  expect((await request('2024-02-29T01:00+01:00')).stdout).toContain(`requested a run of a's job for ${time};`)
-  expect((await request('2020-02-29T00:00Z')).stdout).toContain(`job for ${time} is already pending, so no run`)
-  schedule()
-  await waitUntil('the run', () => at.lines('runs').length > 0)
-  expect(at.lines('runs')).toEqual([time])
-  await waitUntil('its record', async () => /\(retry\) +ok/.test((await runCliInProcess(at, 'show', "a's job")).stdout))
-  expect((await request(time)).stdout).toContain(`${time}, which has already succeeded and will run again`)
+  const scheduledFor = '2024-02-29T00:00:00.000Z'
+  expect((await requestRun('2024-02-29T01:00+01:00')).stdout).toContain(
+    `requested a run of a's job for ${scheduledFor};`,
+  )
+  expect((await requestRun('2020-02-29T00:00Z')).stdout).toContain(
+    `job for ${scheduledFor} is already pending, so no run`,
+  )
+
+  startWorker()
+  await waitUntil('the requested run has started', () => workspace.lines('runs').length > 0)
+  expect(workspace.lines('runs')).toEqual([scheduledFor])
+
+  await waitUntil('the run is recorded', async () =>
+    /\(retry\) +ok/.test((await runCliInProcess(workspace, 'show', "a's job")).stdout),
+  )
+  expect((await requestRun(scheduledFor)).stdout).toContain(
+    `${scheduledFor}, which has already succeeded and will run again`,
+  )
 })
 
 it('show prints the terms of an election, and forget deletes them', async () => {
-  const at = createWorkspace()
-  const leader = at.start('elect', 'mailer', '--holder', 'a', '--', 'sh', '-c', 'echo x > started; exec sleep 600')
-  await waitUntil('a term', async () => /^LEADER .*\na /m.test((await runCliInProcess(at, 'show', 'mailer')).stdout))
+  const workspace = createWorkspace()
+  const script = 'echo x > started; exec sleep 600'
+  const leader = workspace.start('elect', 'mailer', '--holder', 'a', '--', 'sh', '-c', script)
+  await waitUntil('show prints the term', async () =>
+    /^LEADER .*\na /m.test((await runCliInProcess(workspace, 'show', 'mailer')).stdout),
+  )
   leader.kill('SIGTERM')
   await leader.exited
-  expect(await runCliInProcess(at, 'forget', 'mailer')).toMatchObject({
+
+  expect(await runCliInProcess(workspace, 'forget', 'mailer')).toMatchObject({
     code: 0,
     stdout: 'mailer was forgotten\n',
   })
+
   for (const action of ['forget', 'pause'])
-    expect(await at.holdfast(action, 'mailer')).toMatchObject({ code: 1, stderr: expect.stringMatching(/has no/) })
+    expect(await workspace.holdfast(action, 'mailer')).toMatchObject({
+      code: 1,
+      stderr: expect.stringMatching(/has no/),
+    })
 })
 
-it('check calls a store that cannot be opened a problem, and a wrong URL bad usage', async () => {
-  const at = createWorkspace()
-  const { code, stdout } = await runCliInProcess(at, 'check', '--store', `sqlite:${at.file('missing/leases.db')}`)
-  expect([code, stdout]).toEqual([1, expect.stringMatching(/\nStore down +- .*missing/)])
-  expect((await runCliInProcess(at, 'check', '--store', 'nonsense:')).code).toBe(64)
+it('check reports a store that cannot be opened as a problem, but an invalid URL as a usage error', async () => {
+  const workspace = createWorkspace()
+  const urlInMissingFolder = `sqlite:${workspace.file('missing/leases.db')}`
+
+  const { code, stdout } = await runCliInProcess(workspace, 'check', '--store', urlInMissingFolder)
+  expect(code).toBe(1)
+  expect(stdout).toMatch(/\nStore down +- .*missing/)
+
+  expect((await runCliInProcess(workspace, 'check', '--store', 'nonsense:')).code).toBe(64)
 })

@@ -7,9 +7,9 @@ import { loadMigrators, MIGRATORS } from '../../stores/shared/sql/opened-orm.js'
 import { createWorkspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-const bench = PostgresFixture.forSuite()
-// If this role of Supabase exists, the SQL also adds row security policies.
-beforeAll(() => bench.server.sql('create role anon').then(() => {}))
+const fixture = PostgresFixture.forSuite()
+// If Supabase's role `anon` exists, the SQL also adds row security policies.
+beforeAll(() => fixture.server.sql('create role anon').then(() => {}))
 
 const FEATURES = [
   { feature: 'leases', flags: [] },
@@ -24,20 +24,20 @@ async function printSql(...flags: string[]): Promise<string> {
 }
 
 async function printAllFeatures(...commonFlags: string[]): Promise<string[]> {
-  const texts: string[] = []
-  for (const { flags } of FEATURES) texts.push(await printSql('--schema', 'holdfast', ...flags, ...commonFlags))
-  return texts
+  const scripts: string[] = []
+  for (const { flags } of FEATURES) scripts.push(await printSql('--schema', 'holdfast', ...flags, ...commonFlags))
+  return scripts
 }
 
 async function createDatabase() {
   const name = uniqueName('database')
-  await bench.server.sql(`create database ${name}`)
-  const url = bench.server.url.replace(/postgres$/, name)
-  return { url, pool: bench.createPool({}, url) }
+  await fixture.server.sql(`create database ${name}`)
+  const url = fixture.server.url.replace(/postgres$/, name)
+  return { url, pool: fixture.createPool({}, url) }
 }
 
 function dumpHoldfastSchema(url: string): string {
-  const dump = execFileSync(bench.server.programPath('pg_dump'), ['--schema-only', '--schema=holdfast', url])
+  const dump = execFileSync(fixture.server.programPath('pg_dump'), ['--schema-only', '--schema=holdfast', url])
   // These lines contain a random key.
   return String(dump).replaceAll(/^\\(un)?restrict .*/gm, '')
 }
@@ -59,7 +59,8 @@ describe.each(MIGRATORS)('schema postgres --migration in %s', (tool) => {
 
   it('installs the same objects as the default script', async () => {
     const migrate = (await loadMigrators())[tool]
-    const [scripted, migrated] = [await createDatabase(), await createDatabase()]
+    const scripted = await createDatabase()
+    const migrated = await createDatabase()
 
     for (const script of await printAllFeatures()) await scripted.pool.query(script)
     await migrate(migrated.url, await printAllFeatures('--migration'))
@@ -71,13 +72,13 @@ describe.each(MIGRATORS)('schema postgres --migration in %s', (tool) => {
 })
 
 describe.each(FEATURES)('schema postgres for $feature', ({ flags }) => {
-  const tablesIn = (schema: string) => bench.server.sql('select from pg_tables where schemaname = $1', [schema])
+  const tablesIn = (schema: string) => fixture.server.sql('select from pg_tables where schemaname = $1', [schema])
 
   it('commits by default, and says so in a comment without quotes, delimiters or placeholders', async () => {
     const schema = uniqueName('committed')
     const script = await printSql('--schema', schema, ...flags)
 
-    await bench.server.sql(`begin; ${script} rollback`)
+    await fixture.server.sql(`begin; ${script} rollback`)
 
     expect(await tablesIn(schema)).not.toEqual([])
     const [, comment] = script.split('\n')
@@ -90,7 +91,7 @@ describe.each(FEATURES)('schema postgres for $feature', ({ flags }) => {
     const migration = await printSql('--schema', schema, '--migration', ...flags)
 
     // Postgres rejects a prepared query that has several statements.
-    await bench.createPool().query({ name: 'migration', text: migration })
+    await fixture.createPool().query({ name: 'migration', text: migration })
 
     expect(await tablesIn(schema)).not.toEqual([])
     expect(migration).not.toContain('--migration')
@@ -104,5 +105,6 @@ it('postgresSchema and postgresRecordsSchema return the default scripts', async 
 
 it.each(['mysql', 'mariadb'])('schema %s --migration is a usage error that names the alternative', async (database) => {
   const result = await runCliInProcess(createWorkspace(), 'schema', database, '--migration')
+
   expect(result).toMatchObject({ code: 64, stdout: '', stderr: expect.stringContaining('install script') })
 })

@@ -6,7 +6,7 @@ import { waitUntil } from '../../servers/waiting.js'
 import { CLI_PATH, createWorkspace, isProcessAlive, startOnTerminal } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-const OUTPUT = `\
+const EXPECTED_OUTPUT = `\
 a   acquires the lease on "report" for 10 s: token 1
 b   tries to acquire it, but a holds it
 a   checks that it still holds the lease, and is about to write its report ...
@@ -24,21 +24,26 @@ A fence checks the token on every write: the fenced record still has the report 
 `
 
 describe('demo', () => {
-  it('prints the same on every run, without colours if there is no terminal', async () => {
-    const at = createWorkspace()
+  it('prints the same output on every run, without colours if there is no terminal', async () => {
+    const workspace = createWorkspace()
+
     for (let run = 0; run < (SOAK ? 3 : 1); run++)
-      expect(await at.holdfast('demo')).toEqual({ code: 0, signal: null, stdout: OUTPUT, stderr: '' })
-    expect(at.processes()).toEqual([])
+      expect(await workspace.holdfast('demo')).toEqual({ code: 0, signal: null, stdout: EXPECTED_OUTPUT, stderr: '' })
+
+    expect(workspace.processes()).toEqual([])
   })
 
   it('prints one JSON object per line with --json', async () => {
     const { code, stdout } = await createWorkspace().holdfast('demo', '--json')
+
     expect(code).toBe(0)
     const steps = stdout
       .trimEnd()
       .split('\n')
       .map((line) => JSON.parse(line) as Record<string, unknown>)
     expect(steps.map(({ step }) => step)).toEqual(steps.map((_, index) => index + 1))
+
+    // The stale write of "a" is accepted without a fence, and rejected with one.
     expect(steps.find(({ register, who }) => register === 'plain' && who === 'a')).toMatchObject({
       did: 'wrote',
       token: 1,
@@ -51,73 +56,84 @@ describe('demo', () => {
     })
   })
 
-  it('runs in real time on a store, with the fence of that store', async () => {
-    const at = createWorkspace()
-    const { code, stdout, stderr } = await at.holdfast('demo', '--store', 'sqlite:own.db')
+  it('with --store, freezes a holder on that store, whose fence then rejects the stale write', async () => {
+    const workspace = createWorkspace()
+
+    const { code, stdout, stderr } = await workspace.holdfast('demo', '--store', 'sqlite:own.db')
+
     expect(stderr).toBe('')
     expect(code).toBe(0)
     expect(stdout).toContain('a freezes here (SIGSTOP)')
     expect(stdout).toContain('a   finds that its lease is lost.')
-    const [, first, second] =
+
+    const [, tokenOfA, tokenOfB] =
       /a {3}acquires the lease on .*: token (\d+)\n[\s\S]*b {3}acquires the lease: token (\d+)\n/.exec(stdout) ?? []
-    expect(Number(second)).toBeGreaterThan(Number(first))
-    expect(stdout).toContain(`rejected as stale, because the fence has seen token ${second}`)
-    expect(at.read('leases.db')).toBe('')
-    expect(at.processes()).toEqual([])
+    expect(Number(tokenOfB)).toBeGreaterThan(Number(tokenOfA))
+    expect(stdout).toContain(`rejected as stale, because the fence has seen token ${tokenOfB}`)
+
+    expect(workspace.read('leases.db')).toBe('') // the store in HOLDFAST_STORE is untouched
+    expect(workspace.processes()).toEqual([])
   })
 
   // In the full run, the demos on Redis and Postgres get their store in this way.
   it.runIf(SOAK)('uses HOLDFAST_STORE when --store has no URL', async () => {
-    const at = createWorkspace()
-    expect((await at.holdfast('demo', '--store')).code).toBe(0)
-    expect(at.read('leases.db')).not.toBe('')
+    const workspace = createWorkspace()
+
+    expect((await workspace.holdfast('demo', '--store')).code).toBe(0)
+    expect(workspace.read('leases.db')).not.toBe('')
   })
 
-  it('refuses an invalid store before it starts', async () => {
-    const at = createWorkspace()
-    expect(await runCliInProcess(at, 'demo', '--store', 'redis://user:secret@host?prefx=1')).toEqual({
+  it('rejects an invalid URL with 64, and a store that cannot be opened with 69', async () => {
+    const workspace = createWorkspace()
+
+    expect(await runCliInProcess(workspace, 'demo', '--store', 'redis://user:secret@host?prefx=1')).toEqual({
       code: 64,
       signal: null,
       stdout: '',
       stderr:
         'holdfast: a redis: URL has no parameter "prefx"; it takes prefix, holdfast.prefix, retentionMs, endedRetentionMs, replicas, replicasTimeoutMs, username, password, family, tls, ssl, socket, path, db\n',
     })
-    expect((await at.holdfast('demo', '--store', 'sqlite:no/folder/x.db')).code).toBe(69)
+    expect((await workspace.holdfast('demo', '--store', 'sqlite:no/folder/x.db')).code).toBe(69)
   })
 
-  it('has colours on a terminal, unless NO_COLOR or --no-color', async () => {
-    const at = createWorkspace()
-    const shown = async (args: string, env: NodeJS.ProcessEnv = {}) => {
-      const { stdout } = await startOnTerminal(at, `demo ${args}`, { ...at.env, TERM: 'xterm', ...env }).exited
+  it('has colours on a terminal, unless NO_COLOR or --no-color is set', async () => {
+    const workspace = createWorkspace()
+    const runOnTerminal = async (args: string, env: NodeJS.ProcessEnv = {}) => {
+      const { stdout } = await startOnTerminal(workspace, `demo ${args}`, { ...workspace.env, TERM: 'xterm', ...env })
+        .exited
       return stdout.replaceAll('\r\n', '\n')
     }
-    const coloured = await shown('')
+
+    const coloured = await runOnTerminal('')
     expect(coloured).toContain('\x1b[')
-    // biome-ignore lint/suspicious/noControlCharactersInRegex: that is what colours are made of
-    expect(coloured.replaceAll(/\x1b\[\d+m/g, '')).toBe(OUTPUT)
-    expect(await shown('', { NO_COLOR: '1' })).toBe(OUTPUT)
-    expect(await shown('--no-color')).toBe(OUTPUT)
+    // biome-ignore lint/suspicious/noControlCharactersInRegex: colour codes begin with ESC
+    expect(coloured.replaceAll(/\x1b\[\d+m/g, '')).toBe(EXPECTED_OUTPUT)
+
+    expect(await runOnTerminal('', { NO_COLOR: '1' })).toBe(EXPECTED_OUTPUT)
+    expect(await runOnTerminal('--no-color')).toBe(EXPECTED_OUTPUT)
   })
 
   it.each([
     ['SIGTERM', 'demo'],
     ['SIGKILL', 'demo'],
     ['SIGINT', 'all'], // as Ctrl-C does
-  ] as const)('leaves no process behind when %s is sent to %s, not even the frozen one', async (signal, whom) => {
-    const at = createWorkspace()
-    const env = { ...at.env, TMPDIR: at.folder }
-    const demo = at.spawn(process.execPath, [CLI_PATH, 'demo', '--store', 'sqlite:own.db'], env)
-    await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))
-    const others = at.processes().filter(({ pid }) => pid !== demo.pid)
-    expect(others).toHaveLength(3)
-    expect(others.filter(({ state }) => state === 'T')).toHaveLength(1)
-    if (whom === 'all') for (const { pid } of others) process.kill(pid, signal)
+  ] as const)('leaves no process behind when %s is sent to %s, not even the frozen one', async (signal, target) => {
+    const workspace = createWorkspace()
+    const env = { ...workspace.env, TMPDIR: workspace.folder }
+    const demo = workspace.spawn(process.execPath, [CLI_PATH, 'demo', '--store', 'sqlite:own.db'], env)
+    await waitUntil('process a is frozen', () => demo.stdout().includes('b waits for it'))
+    const children = workspace.processes().filter(({ pid }) => pid !== demo.pid)
+    expect(children).toHaveLength(3) // a, b and the database
+    expect(children.filter(({ state }) => state === 'T')).toHaveLength(1) // T: stopped by SIGSTOP
+
+    if (target === 'all') for (const { pid } of children) process.kill(pid, signal)
     demo.kill(signal)
     await demo.exited
-    await waitUntil('all have ended', () => others.every(({ pid }) => !isProcessAlive(pid)))
+
+    await waitUntil('all children have exited', () => children.every(({ pid }) => !isProcessAlive(pid)))
     await waitUntil(
-      'its folder is gone',
-      () => !readdirSync(at.folder).some((name) => name.startsWith('holdfast-demo-')),
+      "the demo's temporary folder is deleted",
+      () => !readdirSync(workspace.folder).some((name) => name.startsWith('holdfast-demo-')),
     )
   })
 })

@@ -1,4 +1,4 @@
-// Reads what `doctor` says about stored routines, and runs the first half of the command that it advises.
+// Reads what `doctor` says about stored routines, and gets the SQL that it advises the user to install.
 import { execFileSync } from 'node:child_process'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { createWorkspace } from '../harness.js'
@@ -10,9 +10,9 @@ export async function readRoutineFindings(url: string): Promise<{ code: number |
   return { code, findings: findings.filter(({ what }) => what.startsWith('routines')) }
 }
 
-/** A real shell splits the advised `holdfast schema` command into its arguments. */
+/** Runs the `holdfast schema` command before the pipe in a finding's advice. A real shell splits its arguments. */
 export async function readAdvisedSql(finding: Finding | undefined): Promise<string> {
-  const [, words] = /run: holdfast (.*) \| /.exec(finding?.advice ?? '') ?? []
-  const args = execFileSync('sh', ['-c', `printf '%s\\n' ${words}`], { encoding: 'utf8' })
+  const [, commandLine] = /run: holdfast (.*) \| /.exec(finding?.advice ?? '') ?? []
+  const args = execFileSync('sh', ['-c', `printf '%s\\n' ${commandLine}`], { encoding: 'utf8' })
   return (await runCliInProcess(createWorkspace(), ...args.trimEnd().split('\n'))).stdout
 }

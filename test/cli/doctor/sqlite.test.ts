@@ -8,8 +8,8 @@ import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { findLostTables } from '../../../src/stores/sqlite/leases/schema.js'
 import { createWorkspace } from '../harness.js'
 
-/** Makes the file grow. */
-async function use(store: LeaseStore): Promise<void> {
+/** SQLite writes its version into the file's header when the file grows. */
+async function growFile(store: LeaseStore): Promise<void> {
   const keys = Array.from({ length: 40 }, (_, index) => `key ${index}`)
   await Promise.all(keys.map((key) => store.acquire({ key, claim: 'c', holder: 'h', ttlMs: 1_000 })))
 }
@@ -17,27 +17,31 @@ async function use(store: LeaseStore): Promise<void> {
 it.each<[string, SqliteDatabaseClass, Partial<Finding>]>([
   ['libsql', Libsql, { level: 'warning', read: expect.stringContaining('3.45.1 in the file header') }],
   ['@photostructure/sqlite', DatabaseSync, { level: 'ok', advice: '' }],
-])('an application that uses %s', async (_, Database, finding) => {
-  const here = createWorkspace()
-  const path = here.file('application.db')
+])('doctor rates the SQLite version of an application that uses %s', async (_, Database, expectedFinding) => {
+  const workspace = createWorkspace()
+  const path = workspace.file('application.db')
   const store = sqliteStore({ path, Database })
-  await use(store)
-  const { stdout, stderr, code } = await here.holdfast('doctor', '--json', '--store', `sqlite:${path}`)
+  await growFile(store)
+
+  const { stdout, stderr, code } = await workspace.holdfast('doctor', '--json', '--store', `sqlite:${path}`)
   await store.close()
+
   expect({ stderr, code }).toEqual({ stderr: '', code: 0 })
   const { findings } = JSON.parse(stdout) as { findings: Finding[] }
-  expect(findings.find(({ what }) => what === 'version')).toMatchObject(finding)
+  expect(findings.find(({ what }) => what === 'version')).toMatchObject(expectedFinding)
 })
 
 it.each(['DELETE FROM holdfast_file', 'DROP TABLE holdfast_file; DROP TABLE holdfast_lease'])(
-  'doctor reports the loss after "%s", and leaves the repair to the application',
-  async (damage) => {
-    const here = createWorkspace()
-    const path = here.file('leases.db')
+  'doctor reports lost tables after "%s", and leaves the repair to the application',
+  async (damagingSql) => {
+    const workspace = createWorkspace()
+    const path = workspace.file('leases.db')
     await sqliteStore({ path, Database: DatabaseSync }).close()
     const db = new DatabaseSync(path)
-    db.exec(damage)
-    const { stdout, stderr } = await here.holdfast('doctor', '--store', `sqlite:${path}`)
+    db.exec(damagingSql)
+
+    const { stdout, stderr } = await workspace.holdfast('doctor', '--store', `sqlite:${path}`)
+
     expect(stderr).toBe('')
     expect(stdout).toMatch(/warning +tables +dropped or emptied: .*holdfast_file/)
     expect(findLostTables(db)).toContain('holdfast_file')
