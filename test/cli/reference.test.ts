@@ -58,6 +58,7 @@ describe('the CLI reference page', () => {
       .map(([, name]) => name)
       .filter((name) => name !== 'help')
     expect(listedCommands).toEqual(COMMANDS)
+    for (const command of COMMANDS) expect(findSection(command), `the section of ${command}`).not.toBe('')
   })
 })
 

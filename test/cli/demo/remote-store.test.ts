@@ -45,6 +45,11 @@ it('each operation of the remote store reaches the served store', async () => {
   await store.withdraw('k', 'c')
   expect((await store.inspect('k'))?.state).not.toBe('held')
 
+  const otherRequest = { ...request, key: 'other', claim: 'd' }
+  const { token: otherToken } = await store.acquire(otherRequest)
+  await store.release({ ...otherRequest, token: otherToken })
+  expect((await store.inspect('other'))?.state).toBe('free')
+
   await Promise.all([once(serverSocket, 'end'), store.close()])
 })
 
