@@ -1,4 +1,4 @@
-// Runs generated Fastify programs on sockets in memory and in virtual time, so that every run has the same result.
+// Runs the programs of fastify-programs.ts on in-memory sockets and in virtual time, so that results are reproducible.
 import { Duplex } from 'node:stream'
 import type { FastifyError, FastifyInstance, FastifyReply } from 'fastify'
 import { type FastifyIdempotentHooks, fastifyIdempotent } from '../../src/http/index.js'
@@ -29,7 +29,8 @@ export class Outcome {
   /** How often Fastify began to write a response. */
   responses = 0
   unhandledRejections = 0
-  isRefused = false
+  /** Whether a guard has sent a response of its own, after which the handler must not run. */
+  isRejectedByGuard = false
 }
 
 export type Outcomes = readonly [first: Outcome, retry: Outcome]
@@ -51,8 +52,14 @@ export async function runPrograms(
     })
   }
   await app.ready()
+
   const outcomes: Outcomes[] = []
-  for (const route of routes) outcomes.push([await route.request(app), await route.request(app, 'never')])
+  for (const route of routes) {
+    const first = await route.request(app)
+    const retry = await route.request(app, 'never') // the client of the retry stays connected
+    outcomes.push([first, retry])
+  }
+
   await app.close()
   return outcomes
 }
@@ -63,7 +70,7 @@ class Route {
   readonly #program: Program
   readonly #clock = new VirtualClock()
   #outcome = new Outcome()
-  #hangUp: Program['hangUp'] = 'never'
+  #disconnect: Program['disconnect'] = 'never'
 
   constructor(program: Program, prefix: string) {
     this.#program = program
@@ -73,47 +80,56 @@ class Route {
   readonly #wait = (ms: number): Promise<void> => new Promise((resolve) => this.#clock.setTimer(ms, resolve))
 
   idempotentHooks(): FastifyIdempotentHooks {
-    const { storeMs, failingCall } = this.#program
+    const { storeLatencyMs, failingCall } = this.#program
     const memory = memoryRecords({ clock: this.#clock })
-    const call = async <T>(name: Program['failingCall'], send: () => Promise<T>): Promise<T> => {
-      if (storeMs > 0) await this.#wait(storeMs)
-      return name === failingCall ? fail() : await send()
+    const callStore = async <T>(name: Program['failingCall'], operation: () => Promise<T>): Promise<T> => {
+      if (storeLatencyMs > 0) await this.#wait(storeLatencyMs)
+      return name === failingCall ? fail() : await operation()
     }
+
     const records: Records = {
       ...memory,
-      begin: (...all) => call('begin', () => memory.begin(...all)),
-      finish: (...all) => call('finish', () => memory.finish(...all)),
+      begin: (...args) => callStore('begin', () => memory.begin(...args)),
+      finish: (...args) => callStore('finish', () => memory.finish(...args)),
     }
     return fastifyIdempotent(records, { scope: () => 'ada', clock: this.#clock, responseBytesMax: RESPONSE_BYTES_MAX })
   }
 
   addTo(app: FastifyInstance, { preHandler, onSend }: Partial<FastifyIdempotentHooks>): void {
     const program = this.#program
-    const guard = (hook?: Hook) =>
+    // Fastify passes a body or an error to some kinds of hook, before `done`.
+    const asGuard = (hook?: Hook) =>
       hook && ((_request: unknown, reply: FastifyReply, done: () => void) => hook(this.#actions(reply), done))
-    const withBody = (hook?: Hook) =>
+    const asPayloadHook = (hook?: Hook) =>
       hook &&
       ((_request: unknown, reply: FastifyReply, body: unknown, done: () => void) =>
         hook(this.#actions(reply), done, body))
+
     const hooks = {
-      onRequest: [guard(({ reply }) => this.#watch(reply)), guard(GUARDS[program.onRequest])],
-      preHandler: [guard(GUARDS[program.guardBefore]), preHandler, guard(GUARDS[program.guardAfter])],
-      preSerialization: [withBody(DELAYS[program.preSerialization])],
-      onSend: [withBody(ON_SEND_HOOKS[program.onSendBefore]), onSend, withBody(ON_SEND_HOOKS[program.onSendAfter])],
-      onError: [withBody(DELAYS[program.onError])],
+      onRequest: [asGuard(({ reply }) => this.#instrument(reply)), asGuard(GUARDS[program.onRequest])],
+      preHandler: [asGuard(GUARDS[program.guardBefore]), preHandler, asGuard(GUARDS[program.guardAfter])],
+      preSerialization: [asPayloadHook(DELAYS[program.preSerialization])],
+      onSend: [
+        asPayloadHook(ON_SEND_HOOKS[program.onSendBefore]),
+        onSend,
+        asPayloadHook(ON_SEND_HOOKS[program.onSendAfter]),
+      ],
+      onError: [asPayloadHook(DELAYS[program.onError])],
     }
     const routeHooks: Record<string, unknown> = {}
     for (const [name, list] of Object.entries(hooks)) {
-      const present = list.filter((hook) => hook !== undefined)
-      if (program.addedWith === 'route') routeHooks[name] = present
-      else for (const hook of present) app.addHook(name as never, hook as never)
+      const presentHooks = list.filter((hook) => hook !== undefined)
+      if (program.addedWith === 'route') routeHooks[name] = presentHooks
+      else for (const hook of presentHooks) app.addHook(name as never, hook as never)
     }
-    const onError = ERROR_HANDLERS[program.errorHandler]
-    if (onError)
+
+    const errorHandler = ERROR_HANDLERS[program.errorHandler]
+    if (errorHandler)
       app.setErrorHandler<FastifyError>(({ statusCode = 500 }, _request, reply) =>
-        onError(this.#actions(reply), statusCode),
+        errorHandler(this.#actions(reply), statusCode),
       )
     if (program.handler === 'notFound') app.setNotFoundHandler((_request, reply) => void reply.code(404).send('none'))
+
     const handler = (_request: unknown, reply: FastifyReply): unknown => {
       this.#outcome.handlerRuns++
       return HANDLERS[program.handler](this.#actions(reply))
@@ -121,9 +137,10 @@ class Route {
     app.route({ ...routeHooks, method: program.method, url: '/orders', handler })
   }
 
-  async request(app: FastifyInstance, hangUp = this.#program.hangUp): Promise<Outcome> {
+  async request(app: FastifyInstance, disconnect = this.#program.disconnect): Promise<Outcome> {
     this.#outcome = new Outcome()
-    this.#hangUp = hangUp
+    this.#disconnect = disconnect
+
     let received = ''
     const socket = new Duplex({
       read() {},
@@ -134,30 +151,35 @@ class Route {
     })
     const countRejection = (): void => void this.#outcome.unhandledRejections++
     process.on('unhandledRejection', countRejection)
+
     app.server.emit('connection', socket)
     socket.push(`${this.#program.method} ${this.prefix}/orders HTTP/1.1\r\nHost: shop\r\nIdempotency-Key: k\r\n\r\n`)
     await this.#clock.advance(REQUEST_MS)
     const outcome = { ...this.#outcome, ...parseResponse(received) }
+
     socket.destroy()
     await this.#clock.settle()
     process.off('unhandledRejection', countRejection)
     return outcome
   }
 
-  /** Counts the responses, and lets the client hang up. */
-  async #watch(reply: FastifyReply): Promise<void> {
-    const [outcome, hangUp] = [this.#outcome, this.#hangUp]
+  /** Counts the responses that Fastify starts to write, and schedules the client's disconnect. */
+  async #instrument(reply: FastifyReply): Promise<void> {
+    const outcome = this.#outcome
+    const disconnect = this.#disconnect
     const { send, raw, request } = reply
     const { writeHead } = raw
-    raw.writeHead = (...all: unknown[]) => {
+
+    raw.writeHead = (...args: unknown[]) => {
       outcome.responses++
-      return Reflect.apply(writeHead, raw, all)
+      return Reflect.apply(writeHead, raw, args)
     }
     reply.send = (body) => {
-      if (typeof hangUp === 'number') this.#clock.setTimer(hangUp, () => request.socket.destroy())
+      if (typeof disconnect === 'number') this.#clock.setTimer(disconnect, () => request.socket.destroy())
       return send.call(reply, body)
     }
-    if (hangUp === 'atStart') request.socket.destroy()
+
+    if (disconnect === 'atStart') request.socket.destroy()
     await this.#wait(1)
   }
 
@@ -167,8 +189,8 @@ class Route {
       reply,
       wait: this.#wait,
       send: (body = { paid: 1 }) => reply.code(201).send(body),
-      refuse(status = 403, body = { refused: 1 }) {
-        outcome.isRefused = true
+      reject(status = 403, body = { refused: 1 }) {
+        outcome.isRejectedByGuard = true
         return reply.code(status).send(body)
       },
       finish: () => void outcome.handlerFinishes++,

@@ -1,5 +1,5 @@
-// The releases of Fastify on which the tests of hang-ups run. If a client hangs up before its response is sent,
-// `await reply` ends in 5.12.8, and waits forever from 5.12.9 on. Each behaviour needs its own guards.
+// The Fastify releases on which the tests of client disconnects run. If a client disconnects before its response is
+// sent, `await reply` resolves in 5.12.8, but waits forever from 5.12.9 on. Holdfast needs separate code for each case.
 import { createRequire } from 'node:module'
 import fastify from 'fastify'
 

@@ -1,5 +1,5 @@
-// The timing of Fastify's replies in cases that fastify-like-plain.test.ts does not generate: wrapped hooks, HTTP/2
-// and single microtasks.
+// The idempotency hooks delay a response until it is recorded, and a Fastify application must not notice. This file
+// covers the cases that fastify-like-plain.test.ts does not generate: wrapped hooks, HTTP/2 and single microtasks.
 import { once } from 'node:events'
 import { connect } from 'node:http2'
 import { Readable } from 'node:stream'
@@ -11,30 +11,38 @@ import { type FastifyIdempotentHooks, fastifyIdempotent } from '../../src/http/i
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { FASTIFY_RELEASES } from './fastify-releases.js'
 
-const KEY = { 'idempotency-key': 'k' }
+const KEY_HEADER = { 'idempotency-key': 'k' }
 const scope = (): string => 'ada'
-const refuse = async (_request: unknown, reply: FastifyReply): Promise<void> => void reply.code(403).send()
+const sendForbidden = async (_request: unknown, reply: FastifyReply): Promise<void> => void reply.code(403).send()
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve))
 
 describe('resolveSynchronously', () => {
   it('passes its value synchronously through a chain of then, catch and finally', () => {
-    const [onError, cleanUp, use] = [vi.fn(), vi.fn(), vi.fn()]
-    void resolveSynchronously(1).then(String).then(undefined, onError).catch(onError).finally(cleanUp).then(use)
-    expect([onError.mock.calls, cleanUp.mock.calls, use.mock.calls]).toEqual([[], [[]], [['1']]])
+    const onError = vi.fn()
+    const cleanUp = vi.fn()
+    const onValue = vi.fn()
+
+    void resolveSynchronously(1).then(String).then(undefined, onError).catch(onError).finally(cleanUp).then(onValue)
+
+    expect(onError.mock.calls).toEqual([])
+    expect(cleanUp.mock.calls).toEqual([[]])
+    expect(onValue.mock.calls).toEqual([['1']])
   })
 
   it('waits for a promise that a callback returns, and rejects if a callback throws', async () => {
-    const later = resolveSynchronously(1).then(async (value) => value + 1)
-    expect(await later.then(String)).toBe('2')
+    const incremented = resolveSynchronously(1).then(async (value) => value + 1)
+    expect(await incremented.then(String)).toBe('2')
+
     await expect(resolveSynchronously('no number').then(BigInt)).rejects.toThrow(SyntaxError)
   })
 })
 
 describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
-  function start(options: RouteShorthandOptions, handler: RouteHandlerMethod) {
+  /** Returns a function that posts to the route. */
+  function startRoute(options: RouteShorthandOptions, handler: RouteHandlerMethod) {
     const app = fastify().post('/', options, handler)
     onTestFinished(() => app.close())
-    return (headers: Record<string, string> = KEY) => app.inject({ method: 'POST', url: '/', headers })
+    return (headers: Record<string, string> = KEY_HEADER) => app.inject({ method: 'POST', url: '/', headers })
   }
 
   type OnSend = FastifyIdempotentHooks['onSend']
@@ -42,115 +50,138 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
     [
       'passes on all arguments',
       (onSend) =>
-        async (...all) =>
-          onSend(...all),
+        async (...args) =>
+          onSend(...args),
     ],
     ['passes on three arguments', (onSend) => async (request, reply, payload) => onSend(request, reply, payload)],
     [
       'chains then, like a tracer',
       (onSend) =>
-        (...all) =>
-          onSend(...all).then(String),
+        (...args) =>
+          onSend(...args).then(String),
     ],
     [
       'catches its own error',
       (onSend) =>
-        (...all) =>
-          onSend(...all)
+        (...args) =>
+          onSend(...args)
             .then(String)
-            .then(BigInt)
-            .catch(() => all[2]),
+            .then(BigInt) // throws, because the payload is not a number
+            .catch(() => args[2]), // falls back to the original payload
     ],
-  ])('behind a wrapper of onSend that %s, a response passes later hooks once', async (_, wrap) => {
+  ])('behind a wrapper of onSend that %s, later hooks process each response once', async (_, wrap) => {
     const hooks = fastifyIdempotent(memoryRecords(), { scope, required: false })
-    const later = vi.fn((_request, _reply, body) => nextTurn().then(() => `[${body}]`))
-    const post = start({ ...hooks, onSend: [wrap(hooks.onSend), later] }, async () => 'paid')
-    for (const headers of [{}, KEY, KEY]) expect((await post(headers)).body).toBe('[paid]')
-    expect(later).toHaveBeenCalledTimes(3)
+    const laterHook = vi.fn((_request, _reply, body) => nextTurn().then(() => `[${body}]`))
+    const post = startRoute({ ...hooks, onSend: [wrap(hooks.onSend), laterHook] }, async () => 'paid')
+
+    // A request without a key, a first request, and its retry.
+    for (const headers of [{}, KEY_HEADER, KEY_HEADER]) expect((await post(headers)).body).toBe('[paid]')
+    expect(laterHook).toHaveBeenCalledTimes(3)
   })
 
-  it.each([200, 404, 502])('awaiting a reply with status %i ends after its stream has been read', async (status) => {
-    const post = start(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
-      let file = 'receipt'
-      await reply.code(status).send(Readable.from([nextTurn().then(() => file)]))
-      file = 'deleted'
-    })
-    expect((await post()).body).toBe('receipt')
-  })
+  it.each([200, 404, 502])(
+    'awaiting a reply with status %i resolves only after its stream has been read',
+    async (status) => {
+      const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
+        let file = 'receipt'
+        await reply.code(status).send(Readable.from([nextTurn().then(() => file)]))
+        file = 'deleted'
+      })
+
+      expect((await post()).body).toBe('receipt')
+    },
+  )
 
   it('reply.sent is true in every microtask between reply.send and the end of the response', async () => {
-    const seen = new Set<string>()
-    const post = start(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
+    const observedStates = new Set<string>()
+    const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
       reply.send('paid')
       for (let microtask = 0; microtask < 1_000; microtask++) {
-        seen.add(`sent: ${reply.sent}, written: ${reply.raw.headersSent}`)
+        observedStates.add(`sent: ${reply.sent}, written: ${reply.raw.headersSent}`)
         await null
       }
     })
+
     await post()
-    expect([...seen]).toEqual(['sent: true, written: false', 'sent: true, written: true'])
+
+    // Both states appear, so the loop has covered the whole time for which the response was delayed.
+    expect([...observedStates]).toEqual(['sent: true, written: false', 'sent: true, written: true'])
   })
 
   it('reply.then calls back once if it is called before the response', async () => {
-    const callBack = vi.fn()
-    const post = start(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
-      reply.then(callBack, callBack)
+    const callback = vi.fn()
+    const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
+      reply.then(callback, callback)
       return 'paid'
     })
+
     await post()
     await nextTurn()
-    expect(callBack.mock.calls).toEqual([[]])
+
+    expect(callback.mock.calls).toEqual([[]])
   })
 
   it('awaiting a reply rejects if its response is destroyed with an error', async () => {
-    const [failure, awaited] = [new Error('the response broke'), deferred<unknown>()]
-    const post = start(fastifyIdempotent(memoryRecords(), { scope }), (_request, reply) => {
-      reply.then(() => awaited.resolve('sent'), awaited.resolve)
+    const failure = new Error('the response broke')
+    const replyOutcome = deferred<unknown>()
+    const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), (_request, reply) => {
+      reply.then(() => replyOutcome.resolve('sent'), replyOutcome.resolve)
       reply.raw.destroy(failure)
     })
+
     await expect(post()).rejects.toThrow()
-    expect(await awaited.promise).toBe(failure)
+    expect(await replyOutcome.promise).toBe(failure)
   })
 
-  it('a refusal by an earlier hook does not reach the store, behind an async onSend hook', async () => {
+  it('a request that an earlier hook rejects does not reach the store, even with an async onSend hook', async () => {
     const records = memoryRecords()
     const begin = vi.fn(records.begin)
     const hooks = fastifyIdempotent({ ...records, begin }, { scope })
-    const post = start({ preHandler: [refuse, hooks.preHandler], onSend: [async () => {}, hooks.onSend] }, () => 'paid')
+    const post = startRoute(
+      { preHandler: [sendForbidden, hooks.preHandler], onSend: [async () => {}, hooks.onSend] },
+      () => 'paid',
+    )
+
     expect((await post()).statusCode).toBe(403)
     expect(begin).not.toHaveBeenCalled()
   })
 
-  it('a refusal skips the handler on a route with two pairs of hooks', async () => {
-    const [one, two] = [fastifyIdempotent(memoryRecords(), { scope }), fastifyIdempotent(memoryRecords(), { scope })]
+  it('a request that a later hook rejects skips the handler on a route with two pairs of idempotency hooks', async () => {
+    const first = fastifyIdempotent(memoryRecords(), { scope })
+    const second = fastifyIdempotent(memoryRecords(), { scope })
     const handler = vi.fn()
-    const post = start(
-      { preHandler: [one.preHandler, two.preHandler, refuse], onSend: [one.onSend, two.onSend] },
+    const post = startRoute(
+      { preHandler: [first.preHandler, second.preHandler, sendForbidden], onSend: [first.onSend, second.onSend] },
       handler,
     )
+
     expect((await post()).statusCode).toBe(403)
     expect(handler).not.toHaveBeenCalled()
   })
 
-  it('a transaction commits if its client hangs up on HTTP/2 while a later hook has the response', async () => {
+  it('the handler continues past await reply if an HTTP/2 client disconnects during a later onSend hook', async () => {
     const hooks = fastifyIdempotent(memoryRecords(), { scope })
     const commit = vi.fn()
-    const hungUp = deferred()
+    const disconnected = deferred()
     const app = fastify({ http2: true })
     onTestFinished(() => app.close())
+
     app.addHook('preHandler', hooks.preHandler).addHook('onSend', hooks.onSend)
+    // Runs after the response is recorded. It disconnects the client, and returns only when the server has noticed.
     app.addHook('onSend', async (_request, reply) => {
       session.destroy()
       await once(reply.raw, 'close').then(nextTurn)
-      hungUp.resolve()
+      disconnected.resolve()
     })
     app.post('/', async (_request, reply) => void commit(await reply.code(201).send('paid')))
+
     const session = connect(await app.listen({ port: 0, host: '127.0.0.1' }))
     session
-      .request({ ':method': 'POST', ...KEY })
+      .request({ ':method': 'POST', ...KEY_HEADER })
       .on('error', () => {})
       .end()
-    await hungUp.promise.then(nextTurn)
+    await disconnected.promise.then(nextTurn)
+
     expect(commit).toHaveBeenCalledOnce()
   })
 })

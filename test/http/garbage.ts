@@ -1,4 +1,4 @@
-// Forces a garbage collection, which ends what a Request refers to only weakly.
+// Forces a garbage collection, for tests of objects that a Request refers to only weakly.
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 

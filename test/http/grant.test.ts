@@ -1,4 +1,5 @@
-// The grant header: its format, `fencedFetch` that sends it, and `fenced` that checks it.
+// Fencing over HTTP: the format of the Fencing-Grant header, `fencedFetch`, which sends it from the client, and
+// `fenced`, which checks it on the server.
 import { createHash } from 'node:crypto'
 import { createServer, type IncomingMessage, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -13,9 +14,10 @@ import { VirtualClock } from '../../src/testing/index.js'
 
 const grant: Grant = { key: 'invoice:42', token: 1_764_543_210_123_456, claim: 'secret-claim', holder: 'web-1' }
 
-describe('the header', () => {
-  it('is a dictionary of strings that shows neither claim nor holder (golden)', () => {
+describe('the Fencing-Grant header', () => {
+  it('formatGrant writes a dictionary of strings that reveals neither the claim nor the holder (golden)', () => {
     const digest = createHash('sha256').update('secret-claim').digest('hex')
+
     expect(formatGrant(grant)).toBe(`token="1764543210123456", key="invoice%3A42", claim="sha256-${digest}"`)
     expect(formatGrant(grant)).not.toMatch(/secret|web-1/)
   })
@@ -24,10 +26,11 @@ describe('the header', () => {
     const keys = fc
       .string({ unit: 'grapheme', minLength: 1, maxLength: 50, size: 'max' })
       .filter((key) => !key.includes('\0'))
+
     fc.assert(
       fc.property(keys, fc.integer({ min: 1, max: Number.MAX_SAFE_INTEGER }), (key, token) => {
         const header = formatGrant({ ...grant, key, token })
-        expect(header).toMatch(/^[\x20-\x7e]+$/)
+        expect(header).toMatch(/^[\x20-\x7e]+$/) // printable ASCII
         expect(parseGrant(header)).toEqual({
           key,
           token,
@@ -40,13 +43,15 @@ describe('the header', () => {
   })
 
   it('different claims have different digests, which a fence accepts in place of the claim', () => {
-    const [one, two] = [parseGrant(formatGrant(grant)), parseGrant(formatGrant({ ...grant, claim: 'other' }))]
-    expect(one.claim).not.toBe(two.claim)
-    expect(admits(one, parseGrant(formatGrant(grant)))).toBe(true)
-    expect(admits(one, two)).toBe(false)
+    const parsed = parseGrant(formatGrant(grant))
+    const parsedOtherClaim = parseGrant(formatGrant({ ...grant, claim: 'other' }))
+
+    expect(parsed.claim).not.toBe(parsedOtherClaim.claim)
+    expect(admits(parsed, parseGrant(formatGrant(grant)))).toBe(true)
+    expect(admits(parsed, parsedOtherClaim)).toBe(false)
   })
 
-  it('takes members in any order, and members and parameters that it does not know', () => {
+  it('parseGrant accepts members in any order, and ignores unknown members', () => {
     expect(parseGrant('claim="c", extra=?1, n=5, key="k",token="7"')).toEqual({
       key: 'k',
       token: 7,
@@ -75,26 +80,32 @@ describe('the header', () => {
     'token="7", key="k", claim="c',
     'token="7", key="k\u00e9", claim="c"',
     'a'.repeat(10_000),
-  ])('refuses %s', (value) => {
+  ])('parseGrant rejects %s', (value) => {
     expect(() => parseGrant(value)).toThrow(/grant/)
   })
 })
 
-/** A server that records its requests. */
-class Notes {
-  readonly seen: { path: string; method: string; grant?: string; type?: string; body: string }[] = []
+/** A status that makes `RecordingServer` leave the request permissive. */
+const NEVER_RESPOND = 0
+
+class RecordingServer {
+  readonly requests: { path: string; method: string; grant?: string; type?: string; body: string }[] = []
   url = ''
-  answer: (request: IncomingMessage, path: string) => { status: number; headers?: Record<string, string> } | undefined =
-    () => undefined
+  /** Chooses the response. Without a result, the server responds with 200. */
+  chooseResponse: (
+    request: IncomingMessage,
+    path: string,
+  ) => { status: number; headers?: Record<string, string> } | undefined = () => undefined
   readonly #server: Server = createServer(async (req, res) => {
     let body = ''
     for await (const chunk of req) body += chunk
     const path = req.url ?? ''
     const { 'fencing-grant': grant, 'content-type': type } = req.headers as Record<string, string | undefined>
-    this.seen.push({ path, method: req.method ?? '', body, ...(grant && { grant }), ...(type && { type }) })
-    const answer = this.answer(req, path) ?? { status: 200 }
-    if (answer.status === 0) return // never
-    res.writeHead(answer.status, answer.headers).end('ok')
+    this.requests.push({ path, method: req.method ?? '', body, ...(grant && { grant }), ...(type && { type }) })
+
+    const response = this.chooseResponse(req, path) ?? { status: 200 }
+    if (response.status === NEVER_RESPOND) return
+    res.writeHead(response.status, response.headers).end('ok')
   })
 
   async start(): Promise<void> {
@@ -109,43 +120,50 @@ class Notes {
 }
 
 describe('fencedFetch', () => {
-  const [here, elsewhere] = [new Notes(), new Notes()]
+  const server = new RecordingServer()
+  const otherServer = new RecordingServer()
   let leases: Leases
   let clock: VirtualClock
-  beforeAll(() => Promise.all([here.start(), elsewhere.start()]))
-  afterAll(() => Promise.all([here.stop(), elsewhere.stop()]))
+
+  beforeAll(() => Promise.all([server.start(), otherServer.start()]))
+  afterAll(() => Promise.all([server.stop(), otherServer.stop()]))
   beforeEach(() => {
     clock = new VirtualClock()
     leases = createLeases({ store: memoryStore({ clock }), clock })
-    for (const notes of [here, elsewhere]) {
-      notes.seen.length = 0
-      notes.answer = () => undefined
+    for (const recordingServer of [server, otherServer]) {
+      recordingServer.requests.length = 0
+      recordingServer.chooseResponse = () => undefined
     }
   })
 
   it('adds the grant to the headers of every request', async () => {
     const lease = await leases.acquire('invoice:42')
     const send = fencedFetch(lease)
-    const response = await send(`${here.url}/a`, { method: 'PUT', body: 'paid', headers: { 'x-other': '1' } })
+
+    const response = await send(`${server.url}/a`, { method: 'PUT', body: 'paid', headers: { 'x-other': '1' } })
     expect(await response.text()).toBe('ok')
-    await send(new Request(`${here.url}/b`))
-    expect(here.seen).toMatchObject([
+    await send(new Request(`${server.url}/b`))
+    expect(server.requests).toMatchObject([
       { path: '/a', method: 'PUT', body: 'paid', grant: formatGrant(lease.grant) },
       { path: '/b', method: 'GET', grant: formatGrant(lease.grant) },
     ])
-    await fencedFetch(lease, { claim: 'full', header: 'Fencing-Grant' })(`${here.url}/c`)
-    expect(parseGrant(here.seen[2]?.grant ?? '').claim).toBe(lease.grant.claim)
+
+    // The header has the claim itself, instead of its digest, only on request.
+    await fencedFetch(lease, { claim: 'full', header: 'Fencing-Grant' })(`${server.url}/c`)
+    expect(parseGrant(server.requests[2]?.grant ?? '').claim).toBe(lease.grant.claim)
     await lease.release()
   })
 
-  it('refuses a grant with a limit before anything is sent', async () => {
+  it('rejects the grant of a semaphore permit before anything is sent', async () => {
     const leases = createLeases({ store: memoryStore() })
     const sent: Request[] = []
+
     await leases.hold('shared', { limit: 2 }, async (lease) => {
       expect(() => formatGrant(lease.grant)).toThrow(/grant\.limit/)
       const send = fencedFetch(lease, { fetch: async (request) => Response.json(sent.push(request)) })
       await expect(send('data:,')).rejects.toThrow(/grant\.limit/)
     })
+
     expect(sent).toEqual([])
     await leases.close()
   })
@@ -153,58 +171,73 @@ describe('fencedFetch', () => {
   it('sends nothing when the lease is not held (G5)', async () => {
     const lease = await leases.acquire('invoice:42', { renew: false })
     const send = fencedFetch(lease)
-    await clock.advance(60_000)
-    await expect(send(here.url)).rejects.toBeInstanceOf(LeaseLostError)
-    expect(here.seen).toEqual([])
+
+    await clock.advance(60_000) // the lease expires
+
+    await expect(send(server.url)).rejects.toBeInstanceOf(LeaseLostError)
+    expect(server.requests).toEqual([])
   })
 
   it('aborts requests in flight when the lease is lost or the caller aborts', async () => {
-    here.answer = () => ({ status: 0 })
+    server.chooseResponse = () => ({ status: NEVER_RESPOND })
     const lease = await leases.acquire('invoice:42', { renew: false })
     const send = fencedFetch(lease)
     const controller = new AbortController()
-    const [mine, lost] = [send(`${here.url}/mine`, { signal: controller.signal }), send(`${here.url}/lost`)]
-    await expect.poll(() => here.seen.length).toBe(2)
+    const abortedByCaller = send(`${server.url}/mine`, { signal: controller.signal })
+    const abortedByLease = send(`${server.url}/lost`)
+    await expect.poll(() => server.requests.length).toBe(2)
+
     controller.abort(new Error('enough'))
-    await expect(mine).rejects.toThrow('enough')
-    const lostError = lost.catch((error) => error)
-    await clock.advance(60_000)
+    await expect(abortedByCaller).rejects.toThrow('enough')
+
+    const lostError = abortedByLease.catch((error) => error)
+    await clock.advance(60_000) // the lease expires
     expect(await lostError).toBeInstanceOf(LeaseLostError)
   })
 
-  it('follows a redirect within the origin, with the grant, as fetch does', async () => {
+  it('follows a same-origin redirect with the grant, and changes the method and body as fetch does', async () => {
     const cases = [
-      { status: 307, method: 'PUT', becomes: 'PUT', body: 'paid' },
-      { status: 308, method: 'POST', becomes: 'POST', body: 'paid' },
-      { status: 303, method: 'PUT', becomes: 'GET', body: '' },
-      { status: 302, method: 'POST', becomes: 'GET', body: '' },
-      { status: 301, method: 'PUT', becomes: 'PUT', body: 'paid' },
-      { status: 303, method: 'HEAD', becomes: 'HEAD', body: '' },
+      { status: 307, method: 'PUT', newMethod: 'PUT', body: 'paid' },
+      { status: 308, method: 'POST', newMethod: 'POST', body: 'paid' },
+      { status: 303, method: 'PUT', newMethod: 'GET', body: '' },
+      { status: 302, method: 'POST', newMethod: 'GET', body: '' },
+      { status: 301, method: 'PUT', newMethod: 'PUT', body: 'paid' },
+      { status: 303, method: 'HEAD', newMethod: 'HEAD', body: '' },
     ]
     const lease = await leases.acquire('invoice:42')
-    for (const { status, method, becomes, body } of cases) {
-      here.seen.length = 0
-      here.answer = (_, path) => (path === '/from' ? { status, headers: { location: '/to' } } : undefined)
-      const response = await fencedFetch(lease)(`${here.url}/from`, {
+
+    for (const { status, method, newMethod, body } of cases) {
+      server.requests.length = 0
+      server.chooseResponse = (_, path) => (path === '/from' ? { status, headers: { location: '/to' } } : undefined)
+
+      const response = await fencedFetch(lease)(`${server.url}/from`, {
         method,
         ...(method !== 'HEAD' && { body: 'paid' }),
       })
+
       expect(response.status).toBe(200)
       const type = body !== '' && { type: 'text/plain;charset=UTF-8' }
-      expect(here.seen[1]).toEqual({ path: '/to', method: becomes, body, ...type, grant: formatGrant(lease.grant) })
+      expect(server.requests[1]).toEqual({
+        path: '/to',
+        method: newMethod,
+        body,
+        ...type,
+        grant: formatGrant(lease.grant),
+      })
     }
     await lease.release()
   })
 
-  it('takes a Location for a redirect only where the status says so', async () => {
-    here.answer = () => ({ status: 201, headers: { location: '/invoices/42' } })
+  it('does not follow the Location of a 201, which is not a redirect', async () => {
+    server.chooseResponse = () => ({ status: 201, headers: { location: '/invoices/42' } })
     const lease = await leases.acquire('invoice:42')
-    expect((await fencedFetch(lease)(here.url, { method: 'POST' })).status).toBe(201)
-    expect(here.seen).toHaveLength(1)
+
+    expect((await fencedFetch(lease)(server.url, { method: 'POST' })).status).toBe(201)
+    expect(server.requests).toHaveLength(1)
     await lease.release()
   })
 
-  it('does not read the body of a redirect, so that its connection is free', async () => {
+  it('cancels the body of a redirect, to free its connection', async () => {
     const lease = await leases.acquire('invoice:42')
     let cancelled = false
     const body = new ReadableStream({
@@ -212,47 +245,58 @@ describe('fencedFetch', () => {
         cancelled = true
       },
     })
-    const answers = [new Response(body, { status: 307, headers: { location: '/to' } }), new Response('ok')]
-    const response = await fencedFetch(lease, { fetch: async () => answers.shift() as Response })(here.url)
-    expect([await response.text(), cancelled]).toEqual(['ok', true])
+    const responses = [new Response(body, { status: 307, headers: { location: '/to' } }), new Response('ok')]
+
+    const response = await fencedFetch(lease, { fetch: async () => responses.shift() as Response })(server.url)
+
+    expect(await response.text()).toBe('ok')
+    expect(cancelled).toBe(true)
     await lease.release()
   })
 
-  it('does not follow one to another origin, so that the grant does not leak', async () => {
+  it('does not follow a redirect to another origin, so that the grant does not leak', async () => {
     const lease = await leases.acquire('invoice:42')
-    for (const location of [`${elsewhere.url}/x`, here.url.replace('127.0.0.1', 'localhost'), 'http://[']) {
-      here.answer = () => ({ status: 307, headers: { location } })
-      const response = await fencedFetch(lease)(`${here.url}/from`, { method: 'PUT', body: 'paid' })
+
+    // Another port, another host name, and an invalid URL.
+    for (const location of [`${otherServer.url}/x`, server.url.replace('127.0.0.1', 'localhost'), 'http://[']) {
+      server.chooseResponse = () => ({ status: 307, headers: { location } })
+      const response = await fencedFetch(lease)(`${server.url}/from`, { method: 'PUT', body: 'paid' })
       expect(response.status).toBe(307)
     }
-    expect(elsewhere.seen).toEqual([])
+    expect(otherServer.requests).toEqual([])
+
     // For comparison: plain fetch forwards custom headers to the other origin.
-    here.answer = () => ({ status: 307, headers: { location: `${elsewhere.url}/leak` } })
-    await fetch(`${here.url}/from`, { headers: { 'fencing-grant': formatGrant(lease.grant) } })
-    expect(elsewhere.seen).toMatchObject([{ path: '/leak', grant: formatGrant(lease.grant) }])
+    server.chooseResponse = () => ({ status: 307, headers: { location: `${otherServer.url}/leak` } })
+    await fetch(`${server.url}/from`, { headers: { 'fencing-grant': formatGrant(lease.grant) } })
+    expect(otherServer.requests).toMatchObject([{ path: '/leak', grant: formatGrant(lease.grant) }])
     await lease.release()
   })
 
   it('follows at most twenty redirects, and none if the request forbids it', async () => {
-    here.answer = () => ({ status: 302, headers: { location: '/again' } })
+    server.chooseResponse = () => ({ status: 302, headers: { location: '/again' } })
     const lease = await leases.acquire('invoice:42')
-    expect((await fencedFetch(lease)(here.url)).status).toBe(302)
-    expect(here.seen).toHaveLength(21)
-    await expect(fencedFetch(lease)(here.url, { redirect: 'error' })).rejects.toThrow()
-    expect((await fencedFetch(lease)(here.url, { redirect: 'manual' })).status).toBe(302)
+
+    expect((await fencedFetch(lease)(server.url)).status).toBe(302)
+    expect(server.requests).toHaveLength(21) // the first request and 20 redirects
+
+    await expect(fencedFetch(lease)(server.url, { redirect: 'error' })).rejects.toThrow()
+    expect((await fencedFetch(lease)(server.url, { redirect: 'manual' })).status).toBe(302)
     await lease.release()
   })
 
-  it('sends a stream once', async () => {
+  it('sends a streamed body once', async () => {
     const lease = await leases.acquire('invoice:42')
     const body = Readable.toWeb(Readable.from(['pa', 'id']))
-    await fencedFetch(lease)(here.url, { method: 'PUT', body, duplex: 'half' } as unknown as RequestInit)
-    expect(here.seen[0]?.body).toBe('paid')
+
+    await fencedFetch(lease)(server.url, { method: 'PUT', body, duplex: 'half' } as unknown as RequestInit)
+
+    expect(server.requests[0]?.body).toBe('paid')
     await lease.release()
   })
 
-  it('refuses invalid options', async () => {
+  it('rejects invalid options', async () => {
     const lease = await leases.acquire('invoice:42')
+
     expect(() => fencedFetch({} as never)).toThrow(/must be a lease/)
     expect(() => fencedFetch(lease, { header: 'a b' })).toThrow(/valid header name/)
     expect(() => fencedFetch(lease, { claim: 'none' as never })).toThrow(/'digest' or 'full'/)
@@ -261,14 +305,15 @@ describe('fencedFetch', () => {
 })
 
 describe('fenced', () => {
-  function guarded(options: Partial<Parameters<typeof fenced>[0]> = {}) {
+  /** A handler for `invoice:42` behind an in-memory fence. It logs the token of each write, or 0 without a grant. */
+  function createFencedHandler(options: Partial<Parameters<typeof fenced>[0]> = {}) {
     let admitted: Grant | undefined
     const writes: number[] = []
     const guard = fenced({
       key: (request) => `invoice:${new URL(request.url).pathname.slice(1)}`,
-      async admit(asked) {
-        if (!admits(admitted, asked)) throw new StaleTokenError(asked.key, asked.token, admitted?.token)
-        admitted = asked
+      async admit(incoming) {
+        if (!admits(admitted, incoming)) throw new StaleTokenError(incoming.key, incoming.token, admitted?.token)
+        admitted = incoming
       },
       ...options,
     })
@@ -276,6 +321,7 @@ describe('fenced', () => {
       writes.push(received?.token ?? 0)
       return new Response('written')
     })
+
     const send = (value?: string) =>
       handler(
         new Request('http://shop.test/42', {
@@ -285,69 +331,90 @@ describe('fenced', () => {
       )
     return { send, writes }
   }
-  const of = (token: number, more: Partial<Grant> = {}) => formatGrant({ ...grant, token, ...more })
-  const codeOf = async (response: Response) => [response.status, ((await response.json()) as { code: string }).code]
 
-  it('admits bigger tokens and the same grant again; 412 for a smaller one, and for an equal one of another claim (G7)', async () => {
-    const { send, writes } = guarded()
-    expect((await send(of(7))).status).toBe(200)
-    expect((await send(of(7))).status).toBe(200)
-    expect((await send(of(10))).status).toBe(200)
-    expect(await codeOf(await send(of(9)))).toEqual([412, 'STALE_TOKEN'])
-    const refused = await send(of(10, { claim: 'another' }))
-    expect(refused.headers.get('content-type')).toBe('application/problem+json')
-    expect(await codeOf(refused)).toEqual([412, 'STALE_TOKEN'])
+  const grantHeader = (token: number, overrides: Partial<Grant> = {}) => formatGrant({ ...grant, token, ...overrides })
+  const statusAndCode = async (response: Response) => [
+    response.status,
+    ((await response.json()) as { code: string }).code,
+  ]
+
+  it('accepts a higher token or the same grant, and rejects a lower token or another claim with 412 (G7)', async () => {
+    const { send, writes } = createFencedHandler()
+
+    expect((await send(grantHeader(7))).status).toBe(200)
+    expect((await send(grantHeader(7))).status).toBe(200)
+    expect((await send(grantHeader(10))).status).toBe(200)
+
+    expect(await statusAndCode(await send(grantHeader(9)))).toEqual([412, 'STALE_TOKEN'])
+
+    const rejection = await send(grantHeader(10, { claim: 'another' }))
+    expect(rejection.headers.get('content-type')).toBe('application/problem+json')
+    expect(await statusAndCode(rejection)).toEqual([412, 'STALE_TOKEN'])
+
     expect(writes).toEqual([7, 7, 10])
   })
 
-  it('428 when the grant is missing, or what was chosen; 400 when malformed; 403 for another key', async () => {
-    const { send, writes } = guarded()
-    expect(await codeOf(await send())).toEqual([428, 'GRANT_MISSING'])
-    expect(await codeOf(await send('7'))).toEqual([400, 'GRANT_MALFORMED'])
-    expect(await codeOf(await send(of(99, { key: 'invoice:43' })))).toEqual([403, 'GRANT_OF_ANOTHER_KEY'])
-    expect((await send(of(1))).status).toBe(200) // the one before did not raise the fence
+  it('a missing grant gets 428 unless the missing option is set, a malformed one 400, and one for another key 403', async () => {
+    const { send, writes } = createFencedHandler()
+
+    expect(await statusAndCode(await send())).toEqual([428, 'GRANT_MISSING'])
+    expect(await statusAndCode(await send('7'))).toEqual([400, 'GRANT_MALFORMED'])
+
+    expect(await statusAndCode(await send(grantHeader(99, { key: 'invoice:43' })))).toEqual([
+      403,
+      'GRANT_OF_ANOTHER_KEY',
+    ])
+    expect((await send(grantHeader(1))).status).toBe(200) // the rejected token 99 did not raise the fence
     expect(writes).toEqual([1])
-    expect((await guarded({ missing: 401 }).send()).status).toBe(401)
-    const open = guarded({ missing: 'pass' })
-    expect((await open.send()).status).toBe(200)
-    expect(open.writes).toEqual([0])
+
+    expect((await createFencedHandler({ missing: 401 }).send()).status).toBe(401)
+
+    const permissive = createFencedHandler({ missing: 'pass' })
+    expect((await permissive.send()).status).toBe(200)
+    expect(permissive.writes).toEqual([0])
   })
 
-  it("412 too when the handler's own fenced write is refused; other errors pass", async () => {
-    const stale = fenced({ key: () => 'k', admit: () => {} })
-    const request = () =>
+  it('a StaleTokenError from the handler newMethod a 412, and other errors are rethrown', async () => {
+    const guard = fenced({ key: () => 'k', admit: () => {} })
+    const makeRequest = () =>
       new Request('http://shop.test/', { headers: { 'fencing-grant': formatGrant({ ...grant, key: 'k' }) } })
-    const refused = await stale(() => {
+
+    const rejection = await guard(() => {
       throw new StaleTokenError('k', 7, 9)
-    })(request())
-    expect(refused.status).toBe(412)
-    const failing = stale(() => Promise.reject(new Error('bug')))
-    await expect(failing(request())).rejects.toThrow('bug')
+    })(makeRequest())
+    expect(rejection.status).toBe(412)
+
+    const failingHandler = guard(() => Promise.reject(new Error('bug')))
+    await expect(failingHandler(makeRequest())).rejects.toThrow('bug')
   })
 
-  it('a request that a proxy sends again after its response was lost is handled once, with an Idempotency-Key', async () => {
+  it('with an Idempotency-Key, a request that a proxy resends after a lost response is handled once', async () => {
     let paid = 0
     const admit = () => {}
-    const once = idempotent(memoryRecords(), { scope: () => 'shop' })
+    const makeIdempotent = idempotent(memoryRecords(), { scope: () => 'shop' })
     const pay = () => {
       paid += 100
       return new Response(`paid ${paid}`)
     }
-    const handler = fenced({ key: () => grant.key, admit })(once(pay))
-    const twice = async (request: Request) => {
+    const handler = fenced({ key: () => grant.key, admit })(makeIdempotent(pay))
+
+    const resendingProxy = async (request: Request) => {
       await handler(request.clone())
       return await handler(request)
     }
     const lease = { grant, signal: new AbortController().signal, assertHeld: () => {} }
-    const send = fencedFetch(lease, { fetch: twice })
+    const send = fencedFetch(lease, { fetch: resendingProxy })
+
     const response = await send('http://shop.test/42', { method: 'POST', headers: { 'idempotency-key': '"a"' } })
-    expect([await response.text(), paid]).toEqual(['paid 100', 100])
+
+    expect(await response.text()).toBe('paid 100')
+    expect(paid).toBe(100)
   })
 
-  it('refuses invalid options', () => {
+  it('rejects invalid options', () => {
     expect(() => fenced({} as never)).toThrow(/key/)
     expect(() => fenced({ key: () => 'k' } as never)).toThrow(/admit/)
-    expect(() => guarded({ missing: 200 as never })).toThrow(/missing/)
-    expect(() => guarded({ header: '' })).toThrow(/header/)
+    expect(() => createFencedHandler({ missing: 200 as never })).toThrow(/missing/)
+    expect(() => createFencedHandler({ header: '' })).toThrow(/header/)
   })
 })

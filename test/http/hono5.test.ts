@@ -1,11 +1,17 @@
-// Runs the tests that all frameworks share on Hono 5. It needs Node 22, so the other files use Hono 4.
+// Runs idempotent.test.ts on Hono 5, by replacing the `hono` imports of the test servers. Hono 5 needs Node 22, so the
+// other files use Hono 4.
 import { vi } from 'vitest'
 import './idempotent.test.js'
 
 vi.mock('hono', () => vi.importActual('../clients/latest/node_modules/hono/dist/index.js'))
 vi.mock('hono/http-exception', () => vi.importActual('../clients/latest/node_modules/hono/dist/http-exception.js'))
-vi.mock('./servers.js', async (original) => {
-  const servers = await original<typeof import('./servers.js')>()
-  const onHono = servers.frameworks.filter(({ name }) => name.startsWith('Hono 4'))
-  return { ...servers, frameworks: onHono.map((one) => ({ ...one, name: one.name.replace('4', '5') })) }
+
+// Keeps only the Hono servers, and corrects the version in their names.
+vi.mock('./servers.js', async (importOriginal) => {
+  const servers = await importOriginal<typeof import('./servers.js')>()
+  const honoFrameworks = servers.frameworks.filter(({ name }) => name.startsWith('Hono 4'))
+  return {
+    ...servers,
+    frameworks: honoFrameworks.map((framework) => ({ ...framework, name: framework.name.replace('4', '5') })),
+  }
 })

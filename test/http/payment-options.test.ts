@@ -1,4 +1,5 @@
-// Runs the options for payments as the guides and example shops print them, with a provider that fails once.
+// The guides and example apps recommend middleware options for payments. These tests run each published copy of those
+// options against a payment provider that fails once.
 import { createServer } from 'node:http'
 import express from 'express'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
@@ -25,25 +26,42 @@ describe.each([
 
     const { send, close } = await listen(createServer(app))
     onTestFinished(close)
+    /** Always uses the same idempotency key, and returns the status. */
     const pay = async (amount: number): Promise<number> =>
       (await send(`/?amount=${amount}`, { method: 'POST', headers: { 'idempotency-key': 'order-1' } })).status
     return { charge, pay }
   }
 
-  it.each([409, 429, 500, 503])('after a %i, a retry completes the payment once', async (status) => {
-    const { charge, pay } = await startShop(status)
-    expect([await pay(100), await pay(100), await pay(100)]).toEqual([status, 201, 201])
-    expect(charge).toHaveBeenCalledTimes(2)
-  })
+  it.each([409, 429, 500, 503])(
+    'after the provider fails with %i, retries complete the payment once',
+    async (status) => {
+      const { charge, pay } = await startShop(status)
 
-  it.each([409, 429, 500])('after a %i, the key cannot be used for another amount', async (status) => {
-    const { pay } = await startShop(status)
-    expect([await pay(100), await pay(200)]).toEqual([status, 422])
-  })
+      expect(await pay(100)).toBe(status)
+      expect(await pay(100)).toBe(201)
+      expect(await pay(100)).toBe(201)
+      expect(charge).toHaveBeenCalledTimes(2)
+    },
+  )
 
-  it.each([402, 422])('a final refusal with %i is replayed', async (status) => {
-    const { charge, pay } = await startShop(status)
-    expect([await pay(100), await pay(100)]).toEqual([status, status])
-    expect(charge).toHaveBeenCalledOnce()
-  })
+  it.each([409, 429, 500])(
+    'after the provider fails with %i, the key is rejected for another amount',
+    async (status) => {
+      const { pay } = await startShop(status)
+
+      expect(await pay(100)).toBe(status)
+      expect(await pay(200)).toBe(422)
+    },
+  )
+
+  it.each([402, 422])(
+    'if the provider declines with %i, a retry gets that status without another charge',
+    async (status) => {
+      const { charge, pay } = await startShop(status)
+
+      expect(await pay(100)).toBe(status)
+      expect(await pay(100)).toBe(status)
+      expect(charge).toHaveBeenCalledOnce()
+    },
+  )
 })

@@ -1,4 +1,4 @@
-// Reads the middleware options for payments from the files that print them.
+// Extracts the middleware options for payments from the guides and examples, so that tests run the published code.
 import { readFileSync } from 'node:fs'
 
 /** Returns the `decide` and `onUnknown` lines of a file, whose path is relative to the repository. */

@@ -1,128 +1,133 @@
-// The response to a repeat, for each outcome of the first request, on every framework (see docs/guides/http.md).
-
+// The response to a retry, for each outcome of the first request, on every framework (see docs/guides/http.md).
+// servers.ts explains the modes, such as 'status-500', that select the handler's behaviour.
 import type { Socket } from 'node:net'
-import { describe, expect, it, vi } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { deferred } from '../../src/core/deferred.js'
 import type { IdempotentOptions } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { type Framework, frameworks, type RunningApp } from './servers.js'
+import { type Framework, frameworks } from './servers.js'
 
-/** Status, whether it is a replay, and the code of a refusal or the text. */
-type Reply = readonly [status: number, replayed: boolean, text: string]
+interface Reply {
+  readonly status: number
+  readonly replayed: boolean
+  /** For a problem document, only its code. */
+  readonly body: string
+}
 
-async function withShop(
-  { start }: Framework,
-  test: (
-    shop: RunningApp['shop'],
-    ask: (how: string, more?: { body?: string; signal?: AbortSignal }) => Promise<Reply>,
-    state: () => Promise<string | undefined>,
-  ) => Promise<void>,
-  options: Omit<IdempotentOptions<never>, 'scope'> = {},
-): Promise<void> {
+const OTHER_PAYLOAD = { body: '{"amount":1}' }
+
+async function startApp({ start }: Framework, options: Omit<IdempotentOptions<never>, 'scope'> = {}) {
   const records = memoryRecords()
-  const running = await start(records, options)
-  const headers = { 'idempotency-key': '"k"', 'content-type': 'application/json' }
-  const ask = async (how: string, { body = '{"amount":100}', ...more } = {}): Promise<Reply> => {
-    const init: RequestInit = { method: 'POST', redirect: 'manual', headers, body, ...more }
-    const response = await running.send(`/payments?how=${how}`, init)
+  const { send, close, handlerState } = await start(records, options)
+  onTestFinished(close)
+
+  /** Always uses the same key, so a second call is a retry. */
+  async function post(mode: string, overrides: { body?: string; signal?: AbortSignal } = {}): Promise<Reply> {
+    const headers = { 'idempotency-key': '"k"', 'content-type': 'application/json' }
+    const init: RequestInit = { method: 'POST', redirect: 'manual', headers, body: '{"amount":100}', ...overrides }
+    const response = await send(`/payments?mode=${mode}`, init)
+
     const text = await response.text()
     const isProblem = response.headers.get('content-type')?.includes('problem+json')
     const replayed = response.headers.get('idempotency-replayed') === 'true'
-    return [response.status, replayed, isProblem ? (JSON.parse(text) as { code: string }).code : text]
+    return { status: response.status, replayed, body: isProblem ? (JSON.parse(text) as { code: string }).code : text }
   }
-  try {
-    await test(running.shop, ask, async () => (await records.inspect('anonymous:k'))?.state)
-  } finally {
-    await running.close()
-  }
+
+  const readRecordState = async () => (await records.inspect('anonymous:k'))?.state
+  return { post, handlerState, readRecordState }
 }
 
 describe.each(frameworks)('$name', (framework) => {
-  it.each([200, 201, 302, 500, 503, 599])('a repeat gets the same response after %i', (status) =>
-    withShop(framework, async (shop, ask) => {
-      const how = `status-${status}`
-      expect(await ask(how)).toEqual([status, false, '{"id":1}'])
-      expect(await ask(how)).toEqual([status, true, '{"id":1}'])
-      expect(shop.effects).toBe(1)
-    }),
-  )
+  it.each([200, 201, 302, 500, 503, 599])('a %i response is replayed to a retry', async (status) => {
+    const { post, handlerState } = await startApp(framework)
+    const mode = `status-${status}`
 
-  it.each([204, 304])('a repeat gets the same response after %i, which has no body', (status) =>
-    withShop(framework, async (shop, ask) => {
-      expect(await ask(`empty-${status}`)).toEqual([status, false, ''])
-      expect(await ask(`empty-${status}`)).toEqual([status, true, ''])
-      expect(shop.effects).toBe(1)
-    }),
-  )
-
-  it.each([400, 404, 409, 499])('a repeat runs again after %i, also with another payload', (status) =>
-    withShop(framework, async (shop, ask) => {
-      const how = `status-${status}`
-      expect(await ask(how)).toEqual([status, false, '{"id":1}'])
-      expect(await ask(how)).toEqual([status, false, '{"id":2}'])
-      expect(await ask(how, { body: '{"amount":1}' })).toEqual([status, false, '{"id":3}'])
-      expect(shop.effects).toBe(3)
-    }),
-  )
-
-  it('409 while the first runs', () =>
-    withShop(framework, async (shop, ask) => {
-      let open = () => {}
-      shop.gate = new Promise((resolve) => {
-        open = resolve
-      })
-      const first = ask('plain')
-      await expect.poll(() => shop.effects).toBe(1)
-      expect(await ask('plain')).toEqual([409, false, 'IN_PROGRESS'])
-      expect(await ask('plain', { body: '{"amount":1}' })).toEqual([422, false, 'KEY_REUSED'])
-      open()
-      expect(await first).toEqual([201, false, '{"id":1}'])
-    }))
-
-  it('422 with another payload, after a 5xx as after a success', () =>
-    withShop(framework, async (shop, ask) => {
-      await ask('status-500')
-      expect(await ask('status-500', { body: '{"amount":1}' })).toEqual([422, false, 'KEY_REUSED'])
-      expect(shop.effects).toBe(1)
-    }))
-
-  it('500 after a handler that threw: it may have had its effect', () =>
-    withShop(framework, async (shop, ask, state) => {
-      expect((await ask('throw'))[0]).toBe(500)
-      expect(await state()).toBe('unknown')
-      expect(await ask('throw')).toEqual([500, false, 'UNKNOWN_OUTCOME'])
-      expect(shop.effects).toBe(1)
-    }))
-
-  it('500 after a handler that never answered a client, which went away', () => {
-    const clock = new VirtualClock()
-    return withShop(
-      framework,
-      async (shop, ask, state) => {
-        const controller = new AbortController()
-        const first = ask('never', { signal: controller.signal }).catch(() => 'gone')
-        await expect.poll(() => shop.effects).toBe(1)
-        const { pending } = clock
-        controller.abort()
-        expect(await first).toBe('gone')
-        await expect.poll(() => clock.pending).toBe(pending + 1) // the server has seen the disconnect
-        await clock.advance(59_000)
-        expect(await ask('never')).toEqual([409, false, 'IN_PROGRESS'])
-        await clock.advance(2_000)
-        await expect.poll(state).toBe('unknown')
-        expect(await ask('never')).toEqual([500, false, 'UNKNOWN_OUTCOME'])
-        expect(await ask('never', { body: '{}' })).toEqual([422, false, 'KEY_REUSED'])
-        expect(shop.effects).toBe(1)
-      },
-      { clock },
-    )
+    expect(await post(mode)).toEqual({ status, replayed: false, body: '{"id":1}' })
+    expect(await post(mode)).toEqual({ status, replayed: true, body: '{"id":1}' })
+    expect(handlerState.callCount).toBe(1)
   })
 
-  it('500 after a handler that never answered a client, which had disconnected before the handler began', () => {
+  it.each([204, 304])('a %i response, which has no body, is replayed to a retry', async (status) => {
+    const { post, handlerState } = await startApp(framework)
+
+    expect(await post(`empty-${status}`)).toEqual({ status, replayed: false, body: '' })
+    expect(await post(`empty-${status}`)).toEqual({ status, replayed: true, body: '' })
+    expect(handlerState.callCount).toBe(1)
+  })
+
+  it.each([400, 404, 409, 499])('after a %i, a retry runs the handler, even with another payload', async (status) => {
+    const { post, handlerState } = await startApp(framework)
+    const mode = `status-${status}`
+
+    expect(await post(mode)).toEqual({ status, replayed: false, body: '{"id":1}' })
+    expect(await post(mode)).toEqual({ status, replayed: false, body: '{"id":2}' })
+    expect(await post(mode, OTHER_PAYLOAD)).toEqual({ status, replayed: false, body: '{"id":3}' })
+    expect(handlerState.callCount).toBe(3)
+  })
+
+  it('while the first request is running, a retry gets 409, and another payload gets 422', async () => {
+    const { post, handlerState } = await startApp(framework)
+    const gate = deferred()
+    handlerState.gate = gate.promise
+    const first = post('plain')
+    await expect.poll(() => handlerState.callCount).toBe(1)
+
+    expect(await post('plain')).toEqual({ status: 409, replayed: false, body: 'IN_PROGRESS' })
+    expect(await post('plain', OTHER_PAYLOAD)).toEqual({ status: 422, replayed: false, body: 'KEY_REUSED' })
+
+    gate.resolve()
+    expect(await first).toEqual({ status: 201, replayed: false, body: '{"id":1}' })
+  })
+
+  it('after a 500 response, the same key with another payload gets 422', async () => {
+    const { post, handlerState } = await startApp(framework)
+    await post('status-500')
+
+    expect(await post('status-500', OTHER_PAYLOAD)).toEqual({ status: 422, replayed: false, body: 'KEY_REUSED' })
+    expect(handlerState.callCount).toBe(1)
+  })
+
+  it('after the handler throws, a retry gets UNKNOWN_OUTCOME, because the handler may have had its effect', async () => {
+    const { post, handlerState, readRecordState } = await startApp(framework)
+
+    expect((await post('throw')).status).toBe(500)
+    expect(await readRecordState()).toBe('unknown')
+
+    expect(await post('throw')).toEqual({ status: 500, replayed: false, body: 'UNKNOWN_OUTCOME' })
+    expect(handlerState.callCount).toBe(1)
+  })
+
+  it('if the handler has not responded 60 s after its client disconnected, a retry gets UNKNOWN_OUTCOME', async () => {
+    const clock = new VirtualClock()
+    const { post, handlerState, readRecordState } = await startApp(framework, { clock })
+
+    // The client disconnects while the handler is running.
+    const controller = new AbortController()
+    const first = post('never', { signal: controller.signal }).catch(() => 'aborted')
+    await expect.poll(() => handlerState.callCount).toBe(1)
+    const timersBefore = clock.pending
+    controller.abort()
+    expect(await first).toBe('aborted')
+    await expect.poll(() => clock.pending).toBe(timersBefore + 1) // the server has started the 60 s timer
+
+    await clock.advance(59_000)
+    expect(await post('never')).toEqual({ status: 409, replayed: false, body: 'IN_PROGRESS' })
+
+    await clock.advance(2_000)
+    await expect.poll(readRecordState).toBe('unknown')
+    expect(await post('never')).toEqual({ status: 500, replayed: false, body: 'UNKNOWN_OUTCOME' })
+    expect(await post('never', { body: '{}' })).toEqual({ status: 422, replayed: false, body: 'KEY_REUSED' })
+    expect(handlerState.callCount).toBe(1)
+  })
+
+  it('if the client disconnects before the handler starts, 60 s without a response make the outcome unknown', async () => {
     const clock = new VirtualClock()
     const client = new AbortController()
-    type Source = { signal?: AbortSignal; req?: { raw?: Request }; socket?: Socket }
-    const scope = async ({ signal, req, socket }: Source) => {
+    // `scope` runs before the handler. It disconnects the client, and waits until the server has noticed. Express and
+    // Fastify show that on the socket, and the other frameworks on the request's signal.
+    type FrameworkRequest = { signal?: AbortSignal; req?: { raw?: Request }; socket?: Socket }
+    const scope = async ({ signal, req, socket }: FrameworkRequest) => {
       if (!client.signal.aborted) {
         client.abort()
         await (socket
@@ -132,59 +137,59 @@ describe.each(frameworks)('$name', (framework) => {
       return 'anonymous'
     }
     const options = { clock, scope }
-    return withShop(
-      framework,
-      async (shop, ask, state) => {
-        await expect(ask('never', { signal: client.signal })).rejects.toThrow()
-        await vi.waitUntil(() => shop.effects === 1, 20_000)
-        await clock.advance(61_000)
-        await expect.poll(state).toBe('unknown')
-      },
-      options,
-    )
+    const { post, handlerState, readRecordState } = await startApp(framework, options)
+
+    await expect(post('never', { signal: client.signal })).rejects.toThrow()
+    await vi.waitUntil(() => handlerState.callCount === 1, 20_000)
+    await clock.advance(61_000)
+
+    await expect.poll(readRecordState).toBe('unknown')
   })
 
-  it('runs after an unknown outcome where onUnknown says so', () =>
-    withShop(
-      framework,
-      async (shop, ask) => {
-        await ask('status-504')
-        expect(await ask('status-504')).toEqual([504, false, '{"id":2}'])
-        expect(shop.runs[1]).toMatchObject({ attempt: 2, afterUnknown: true })
-      },
-      { onUnknown: 'run', decide: () => 'unknown' },
-    ))
+  it("with onUnknown: 'run', a retry after an unknown outcome runs the handler as a second attempt", async () => {
+    const { post, handlerState } = await startApp(framework, { onUnknown: 'run', decide: () => 'unknown' })
+    await post('status-504')
 
-  it('decide is asked about every answer, and about a handler that threw', () =>
-    withShop(
-      framework,
-      async (shop, ask) => {
-        for (const how of ['status-201', 'status-500', 'throw']) {
-          await ask(how)
-          expect((await ask(how))[1]).toBe(false)
-        }
-        expect(shop.effects).toBe(6)
-      },
-      { decide: () => 'forget' },
-    ))
+    expect(await post('status-504')).toEqual({ status: 504, replayed: false, body: '{"id":2}' })
+    expect(handlerState.runs[1]).toMatchObject({ attempt: 2, afterUnknown: true })
+  })
+
+  it("if decide returns 'forget', a retry runs the handler after a 201, a 500 or a throw", async () => {
+    const { post, handlerState } = await startApp(framework, { decide: () => 'forget' })
+
+    for (const mode of ['status-201', 'status-500', 'throw']) {
+      await post(mode)
+      expect((await post(mode)).replayed).toBe(false)
+    }
+
+    expect(handlerState.callCount).toBe(6)
+  })
 })
 
+// Only in Express and Fastify can a handler continue after it has responded.
 describe.each(frameworks.filter(({ name }) => /Express|Fastify/.test(name)))('$name', (framework) => {
-  it.each(['late-throw', 'twice'])('the first answer, whole, when the handler goes on: %s', (how) =>
-    withShop(framework, async (shop, ask) => {
-      expect(await ask(how)).toEqual([201, false, '{"id":1}'])
-      expect(await ask(how)).toEqual([201, true, '{"id":1}'])
-      expect(shop.effects).toBe(1)
-    }),
+  it.each(['late-throw', 'twice'])(
+    'if the handler throws or responds again, its first response is sent and replayed: %s',
+    async (mode) => {
+      const { post, handlerState } = await startApp(framework)
+
+      expect(await post(mode)).toEqual({ status: 201, replayed: false, body: '{"id":1}' })
+      expect(await post(mode)).toEqual({ status: 201, replayed: true, body: '{"id":1}' })
+      expect(handlerState.callCount).toBe(1)
+    },
   )
 })
 
-// A web-standard handler has no framework that makes an answer of its error.
+// A web-standard handler has no framework that turns its errors into responses.
 describe.each(frameworks.filter(({ name }) => name !== 'web-standard handler'))('$name', (framework) => {
-  it('the answer again after an error that names its status, 503', () =>
-    withShop(framework, async (shop, ask) => {
-      const [first, again] = [await ask('throw-503'), await ask('throw-503')]
-      expect([first[0], again[0], again[1]]).toEqual([503, 503, true])
-      expect(shop.effects).toBe(1)
-    }))
+  it('if the handler throws an error with the status 503, that response is replayed', async () => {
+    const { post, handlerState } = await startApp(framework)
+
+    const first = await post('throw-503')
+    const retry = await post('throw-503')
+
+    expect(first.status).toBe(503)
+    expect(retry).toMatchObject({ status: 503, replayed: true })
+    expect(handlerState.callCount).toBe(1)
+  })
 })

@@ -1,5 +1,5 @@
-// The ways to respond in each framework. A server has the same handler twice: POST /plain, and POST /protected behind
-// the middleware.
+// The styles in which a handler can send a response, for each framework. Each server has the same handler on two
+// routes: POST /plain, and POST /protected behind the idempotency middleware.
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'
 import { Readable } from 'node:stream'
@@ -19,7 +19,7 @@ import { memoryRecords } from '../../src/stores/memory/index.js'
 export const RESPONSE_BYTES_MAX = 2_000
 const options = { scope: () => 'ada', responseBytesMax: RESPONSE_BYTES_MAX }
 
-/** Where compression is, seen from the middleware. */
+/** The position of the compression middleware, relative to the idempotency middleware. */
 export const COMPRESSIONS = ['off', 'nearer to the client', 'nearer to the handler'] as const
 type Compression = (typeof COMPRESSIONS)[number]
 
@@ -33,13 +33,14 @@ export interface ResponsePlan {
 
 interface Responder {
   readonly name: string
-  stylesWith(compression: Compression): string[]
-  /** The handler calls `next` once per run. */
-  create(compression: Compression, next: () => ResponsePlan): Promise<Server>
+  /** The names of the styles that work with this compression. */
+  listStyles(compression: Compression): string[]
+  /** The handler calls `getPlan` once per run. */
+  createServer(compression: Compression, getPlan: () => ResponsePlan): Promise<Server>
 }
 
 /** Lists each route's middlewares, from the client to the handler. */
-function routesOf<T>(compression: Compression, compressor: T, middleware: T): [string, T[]][] {
+function listRoutes<T>(compression: Compression, compressor: T, middleware: T): [string, T[]][] {
   const plain = compression === 'off' ? [] : [compressor]
   return [
     ['/plain', plain],
@@ -47,9 +48,9 @@ function routesOf<T>(compression: Compression, compressor: T, middleware: T): [s
   ]
 }
 
-const buffersOf = (parts: readonly string[]): Buffer[] => parts.map((part) => Buffer.from(part))
+const toBuffers = (parts: readonly string[]): Buffer[] => parts.map((part) => Buffer.from(part))
 
-async function* slowly<T>(chunks: readonly T[]): AsyncGenerator<T> {
+async function* yieldSlowly<T>(chunks: readonly T[]): AsyncGenerator<T> {
   for (const chunk of chunks) {
     await new Promise(setImmediate)
     yield chunk
@@ -58,7 +59,7 @@ async function* slowly<T>(chunks: readonly T[]): AsyncGenerator<T> {
 
 type ExpressStyles = Record<string, (res: express.Response, plan: ResponsePlan) => unknown>
 
-const EXPRESS: ExpressStyles = {
+const EXPRESS_STYLES: ExpressStyles = {
   'a string': (res, { parts }) => res.send(parts.join('')),
   'a buffer': (res, { parts }) => res.send(Buffer.from(parts.join(''))),
   'an encoded string after writeHead': (res, { status, parts }) =>
@@ -73,15 +74,15 @@ const EXPRESS: ExpressStyles = {
     res.end()
   },
   'a pipe of strings': (res, { parts }) => Readable.from(parts).pipe(res),
-  'a slow pipeline of buffers': (res, { parts }) => pipeline(Readable.from(slowly(buffersOf(parts))), res),
+  'a slow pipeline of buffers': (res, { parts }) => pipeline(Readable.from(yieldSlowly(toBuffers(parts))), res),
 }
 
-/** The package `compression` drops callbacks, so these run only without it. */
-const EXPRESS_CALLBACKS: ExpressStyles = {
+/** The `compression` package drops the callbacks of `write`, so these styles run only without it. */
+const EXPRESS_CALLBACK_STYLES: ExpressStyles = {
   'a chain of callbacks'(res, { parts }) {
-    const write = (i: number): unknown =>
-      i < parts.length ? res.write(parts[i], () => write(i + 1)) : res.end(() => {})
-    write(0)
+    const writeFrom = (index: number): unknown =>
+      index < parts.length ? res.write(parts[index], () => writeFrom(index + 1)) : res.end(() => {})
+    writeFrom(0)
   },
   async 'a refilled buffer'(res, { parts }) {
     const buffer = Buffer.alloc(Buffer.byteLength(parts.join('')))
@@ -91,20 +92,21 @@ const EXPRESS_CALLBACKS: ExpressStyles = {
 }
 
 function expressResponder(name: string, createApp: typeof express): Responder {
-  const styles = { ...EXPRESS, ...EXPRESS_CALLBACKS }
+  const styles = { ...EXPRESS_STYLES, ...EXPRESS_CALLBACK_STYLES }
   return {
     name,
-    stylesWith: (compression) => Object.keys(compression === 'off' ? styles : EXPRESS),
-    async create(compression, next) {
+    listStyles: (compression) => Object.keys(compression === 'off' ? styles : EXPRESS_STYLES),
+    async createServer(compression, getPlan) {
       const app = createApp()
-      const routes = routesOf<express.RequestHandler>(
+      const routes = listRoutes<express.RequestHandler>(
         compression,
         expressCompression(),
         expressIdempotent(memoryRecords(), options),
       )
+
       for (const [path, middlewares] of routes) {
         app.post(path, ...middlewares, (_req, res) => {
-          const plan = next()
+          const plan = getPlan()
           styles[plan.style]?.(res.status(plan.status).set(plan.headers), plan)
         })
       }
@@ -113,12 +115,12 @@ function expressResponder(name: string, createApp: typeof express): Responder {
   }
 }
 
-const FASTIFY: Record<string, (plan: ResponsePlan) => unknown> = {
+const FASTIFY_STYLES: Record<string, (plan: ResponsePlan) => unknown> = {
   'a string': ({ parts }) => parts.join(''),
   'a buffer, or nothing,': ({ parts }) => (parts.length === 0 ? undefined : Buffer.from(parts.join(''))),
   'a stream of strings': ({ parts }) => Readable.from(parts),
-  'a slow stream of buffers': ({ parts }) => Readable.from(slowly(buffersOf(parts))),
-  'a web stream': ({ parts }) => ReadableStream.from(buffersOf(parts)),
+  'a slow stream of buffers': ({ parts }) => Readable.from(yieldSlowly(toBuffers(parts))),
+  'a web stream': ({ parts }) => ReadableStream.from(toBuffers(parts)),
   'a Response': ({ status, parts }) => new Response(parts.join('') || null, { status, headers: { link: '</a>' } }),
 }
 
@@ -133,25 +135,29 @@ async function gzipHook(_request: unknown, reply: FastifyReply, payload: unknown
 
 const fastifyResponder: Responder = {
   name: 'Fastify',
-  stylesWith: () => Object.keys(FASTIFY),
-  async create(compression, next) {
-    const [app, hooks] = [fastify(), fastifyIdempotent(memoryRecords(), options)]
-    for (const [path, onSend] of routesOf<onSendAsyncHookHandler>(compression, gzipHook, hooks.onSend)) {
+  listStyles: () => Object.keys(FASTIFY_STYLES),
+  async createServer(compression, getPlan) {
+    const app = fastify()
+    const hooks = fastifyIdempotent(memoryRecords(), options)
+
+    for (const [path, onSend] of listRoutes<onSendAsyncHookHandler>(compression, gzipHook, hooks.onSend)) {
+      // `onSend` hooks run from the handler to the client, so the list is reversed.
       app.post(path, { ...(path === '/protected' && hooks), onSend: onSend.reverse() }, async (_request, reply) => {
-        const plan = next()
-        return reply.code(plan.status).headers(plan.headers).send(FASTIFY[plan.style]?.(plan))
+        const plan = getPlan()
+        return reply.code(plan.status).headers(plan.headers).send(FASTIFY_STYLES[plan.style]?.(plan))
       })
     }
+
     await app.ready()
     return app.server
   },
 }
 
-const HONO: Record<string, (c: Context, plan: ResponsePlan) => Response> = {
+const HONO_STYLES: Record<string, (c: Context, plan: ResponsePlan) => Response> = {
   'a string': (c, { parts }) => c.body(parts.join('')),
   'a buffer': (c, { parts }) => c.body(Buffer.from(parts.join(''))),
   'a stream of strings': (c, { parts }) => c.body(ReadableStream.from(parts)),
-  'a slow stream of buffers': (c, { parts }) => c.body(ReadableStream.from(slowly(buffersOf(parts)))),
+  'a slow stream of buffers': (c, { parts }) => c.body(ReadableStream.from(yieldSlowly(toBuffers(parts)))),
   "a stream of Hono's helper": (c, { parts }) =>
     stream(c, async (writer) => {
       for (const part of parts) await writer.write(part)
@@ -160,20 +166,18 @@ const HONO: Record<string, (c: Context, plan: ResponsePlan) => Response> = {
 
 const honoResponder: Responder = {
   name: 'Hono',
-  stylesWith: () => Object.keys(HONO),
-  async create(compression, next) {
+  listStyles: () => Object.keys(HONO_STYLES),
+  async createServer(compression, getPlan) {
     const app = new Hono()
-    for (const [path, middlewares] of routesOf<MiddlewareHandler>(
-      compression,
-      compress(),
-      honoIdempotent(memoryRecords(), options),
-    )) {
+    const routes = listRoutes<MiddlewareHandler>(compression, compress(), honoIdempotent(memoryRecords(), options))
+
+    for (const [path, middlewares] of routes) {
       for (const middleware of middlewares) app.use(path, middleware)
       app.post(path, (c) => {
-        const plan = next()
+        const plan = getPlan()
         c.status(plan.status as never)
         for (const [name, value] of Object.entries(plan.headers)) c.header(name, value)
-        return plan.status === 204 ? c.body(null) : (HONO[plan.style]?.(c, plan) ?? c.notFound())
+        return plan.status === 204 ? c.body(null) : (HONO_STYLES[plan.style]?.(c, plan) ?? c.notFound())
       })
     }
     return createServer(getRequestListener(app.fetch))

@@ -1,5 +1,11 @@
-// The test application on every framework. POST /payments has an effect, and the query can make its response fail,
-// wait, be large or stream. It uses real sockets, since some framework behaviour shows only there.
+// One test application, written for every framework. The handler of /payments counts its calls, and responds with 201
+// and that count as `{ id }`. The application uses real sockets, since some framework behaviour shows only there.
+//
+// The query parameter `mode` selects another behaviour:
+// - `status-500` responds with that status. `empty` and `empty-304` respond without a body.
+// - `large`, `binary` and `stream` send that kind of body.
+// - `throw`, `throw-404` and `throw-503` throw an error, with or without an HTTP status. `never` does not respond.
+// - `late-throw` and `twice` respond, and then throw or respond again. Only Express and Fastify have these two.
 import { createServer, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { Readable } from 'node:stream'
@@ -19,19 +25,21 @@ import {
 import type { Records, RunInfo } from '../../src/idempotency/index.js'
 import { type CreateFastify, FASTIFY_RELEASES } from './fastify-releases.js'
 
-export interface Shop {
-  /** How often the handler ran. */
-  effects: number
-  /** The runs that handlers received. */
+export interface HandlerState {
+  callCount: number
+  /** The `RunInfo` that each call received. */
   readonly runs: (RunInfo | undefined)[]
-  /** Handlers wait for this before they respond. */
+  /** The handler waits for this before it responds. A test replaces it to keep a request in progress. */
   gate: Promise<void>
 }
 
-export interface RunningApp {
-  readonly shop: Shop
+export interface TestServer {
   send(path: string, init?: RequestInit): Promise<Response>
   close(): Promise<void>
+}
+
+export interface RunningApp extends TestServer {
+  readonly handlerState: HandlerState
 }
 
 type Options = Omit<IdempotentOptions<never>, 'scope'>
@@ -44,26 +52,31 @@ export interface Framework {
 /** A header that an earlier middleware sets, as CORS does. */
 export const OUTER_HEADER = 'access-control-allow-origin'
 
-const newShop = (): Shop => ({ effects: 0, runs: [], gate: Promise.resolve() })
+const createHandlerState = (): HandlerState => ({ callCount: 0, runs: [], gate: Promise.resolve() })
 
-/** The work of every handler. `how` comes from the query. */
-async function sell(shop: Shop, run: RunInfo | undefined, how: string | null): Promise<{ id: number }> {
-  shop.effects++
-  shop.runs.push(run)
-  await shop.gate
-  if (how === 'throw') throw new Error('the handler failed')
-  if (how === 'throw-404') throw new HTTPException(404, { message: 'no such account' })
-  if (how === 'throw-503') throw new HTTPException(503, { message: 'the bank is closed' })
-  if (how === 'never') await new Promise(() => {})
-  return { id: shop.effects }
+/** The part of the handler that all frameworks share. */
+async function handlePayment(
+  handlerState: HandlerState,
+  run: RunInfo | undefined,
+  mode: string | null,
+): Promise<{ id: number }> {
+  handlerState.callCount++
+  handlerState.runs.push(run)
+  await handlerState.gate
+  if (mode === 'throw') throw new Error('the handler failed')
+  if (mode === 'throw-404') throw new HTTPException(404, { message: 'no such account' })
+  if (mode === 'throw-503') throw new HTTPException(503, { message: 'the bank is closed' })
+  if (mode === 'never') await new Promise(() => {})
+  return { id: handlerState.callCount }
 }
 
-const statusOf = (how: string | null) => (how?.startsWith('status-') ? Number(how.slice(7)) : 201)
-const emptyOf = (how: string) => Number(how.slice(6) || 204)
-const LARGE = 'x'.repeat(5_000)
-const BINARY = Uint8Array.from({ length: 256 }, (_, byte) => byte)
+const parseStatus = (mode: string | null) => (mode?.startsWith('status-') ? Number(mode.slice('status-'.length)) : 201)
+const parseEmptyStatus = (mode: string) => Number(mode.slice('empty-'.length) || 204)
+const LARGE_BODY = 'x'.repeat(5_000)
+const BINARY_BODY = Uint8Array.from({ length: 256 }, (_, byte) => byte)
 
-export async function listen(server: Server): Promise<Omit<RunningApp, 'shop'>> {
+/** Starts the server on a free port, unless it is already listening. */
+export async function listen(server: Server): Promise<TestServer> {
   if (!server.listening) await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
   const { port } = server.address() as AddressInfo
   return {
@@ -75,21 +88,23 @@ export async function listen(server: Server): Promise<Omit<RunningApp, 'shop'>> 
   }
 }
 
-async function* streamed() {
+async function* generateParts() {
   for (let i = 0; i < 5; i++) yield new TextEncoder().encode(`part ${i};`)
 }
 
-async function webHandler(shop: Shop, request: Request, run: RunInfo | undefined): Promise<Response> {
+async function webHandler(handlerState: HandlerState, request: Request, run: RunInfo | undefined): Promise<Response> {
   const url = new URL(request.url)
-  const how = url.searchParams.get('how')
+  const mode = url.searchParams.get('mode')
   const body = request.method === 'GET' ? '' : await request.text()
-  const sold = await sell(shop, run, how)
-  const headers = { location: `/payments/${sold.id}`, 'x-seen': String(body.length) }
-  if (how === 'large') return new Response(LARGE, { status: 201 })
-  if (how === 'binary') return new Response(BINARY, { status: 201 })
-  if (how?.startsWith('empty')) return new Response(null, { status: emptyOf(how), headers })
-  if (how === 'stream') return new Response(ReadableStream.from(streamed()), { status: 201 })
-  const response = Response.json(sold, { status: statusOf(how), headers })
+  const payment = await handlePayment(handlerState, run, mode)
+  const headers = { location: `/payments/${payment.id}`, 'x-seen': String(body.length) }
+
+  if (mode === 'large') return new Response(LARGE_BODY, { status: 201 })
+  if (mode === 'binary') return new Response(BINARY_BODY, { status: 201 })
+  if (mode?.startsWith('empty')) return new Response(null, { status: parseEmptyStatus(mode), headers })
+  if (mode === 'stream') return new Response(ReadableStream.from(generateParts()), { status: 201 })
+
+  const response = Response.json(payment, { status: parseStatus(mode), headers })
   response.headers.append('set-cookie', 'session=secret')
   response.headers.append('set-cookie', 'theme=dark')
   response.headers.append('vary', 'accept')
@@ -97,94 +112,105 @@ async function webHandler(shop: Shop, request: Request, run: RunInfo | undefined
   return response
 }
 
-async function startExpress(create: typeof express, records: Records, options?: Options): Promise<RunningApp> {
-  const shop = newShop()
-  const app = create()
+async function startExpress(createApp: typeof express, records: Records, options?: Options): Promise<RunningApp> {
+  const handlerState = createHandlerState()
+  const app = createApp()
+
   app.use((_req, res, next) => {
     res.setHeader(OUTER_HEADER, '*')
     next()
   })
-  app.use(create.json(), create.text(), create.raw({ type: 'application/octet-stream' }))
+  app.use(createApp.json(), createApp.text(), createApp.raw({ type: 'application/octet-stream' }))
   app.use(
     expressIdempotent<express.Request>(records, { scope: (req) => req.get('x-tenant') ?? 'anonymous', ...options }),
   )
+
   app.all(['/payments', '/payments/:id'], (req, res, next) => {
-    pay(req, res).catch(next) // Express 4 does not look at a handler's promise
+    pay(req, res).catch(next) // Express 4 ignores a handler's promise
   })
   const pay = async (req: express.Request, res: express.Response) => {
-    const how = typeof req.query.how === 'string' ? req.query.how : null
-    const sold = await sell(shop, res.locals.run, how)
-    res.location(`/payments/${sold.id}`)
-    if (how === 'large') {
+    const mode = typeof req.query.mode === 'string' ? req.query.mode : null
+    const payment = await handlePayment(handlerState, res.locals.run, mode)
+    res.location(`/payments/${payment.id}`)
+    if (mode === 'large') {
       res.status(201)
-      for (let i = 0; i < 5; i++) res.write(LARGE.slice(0, 1_000))
+      for (let i = 0; i < 5; i++) res.write(LARGE_BODY.slice(0, 1_000))
       res.end()
-    } else if (how === 'binary') res.status(201).end(Buffer.from(BINARY))
-    else if (how?.startsWith('empty')) res.status(emptyOf(how)).end()
-    else if (how === 'stream') {
+    } else if (mode === 'binary') res.status(201).end(Buffer.from(BINARY_BODY))
+    else if (mode?.startsWith('empty')) res.status(parseEmptyStatus(mode)).end()
+    else if (mode === 'stream') {
       res.writeHead(201, { 'content-type': 'text/plain' })
-      Readable.from(streamed()).pipe(res)
+      Readable.from(generateParts()).pipe(res)
     } else {
       res.append('set-cookie', 'session=secret')
       res.append('set-cookie', 'theme=dark')
       res.append('vary', 'accept')
       res.append('vary', 'origin')
-      res.status(statusOf(how)).json(sold)
-      if (how === 'late-throw') throw new Error('the audit log is down')
-      if (how === 'twice') res.status(202).json('another answer')
+      res.status(parseStatus(mode)).json(payment)
+      if (mode === 'late-throw') throw new Error('the audit log is down')
+      if (mode === 'twice') res.status(202).json('another answer')
     }
   }
+
   app.use((error: { status?: number }, _req: unknown, res: express.Response, next: express.NextFunction) => {
     if (res.headersSent) next(error)
     else res.status(error.status ?? 500).end('failed')
   })
-  app.set('env', 'test') // then Express prints no errors
-  return { shop, ...(await listen(createServer(app))) }
+
+  app.set('env', 'test') // stops Express from logging errors
+  return { handlerState, ...(await listen(createServer(app))) }
 }
 
 async function startFastify(fastify: CreateFastify, records: Records, options?: Options): Promise<RunningApp> {
-  const shop = newShop()
+  const handlerState = createHandlerState()
   const app = fastify({ forceCloseConnections: true })
   const scope = (request: { headers: Record<string, string | string[] | undefined> }) =>
     String(request.headers['x-tenant'] ?? 'anonymous')
+
   app.addHook('onRequest', async (_request, reply) => void reply.header(OUTER_HEADER, '*'))
   app.addContentTypeParser('application/octet-stream', { parseAs: 'buffer' }, (_request, body, done) =>
     done(null, body),
   )
-  app.route<{ Querystring: { how?: string } }>({
+
+  app.route<{ Querystring: { mode?: string } }>({
     method: ['GET', 'HEAD', 'POST', 'PUT', 'PATCH'],
     exposeHeadRoute: false,
     url: '/payments',
     ...fastifyIdempotent(records, { scope, ...options }),
     async handler(request, reply) {
-      const how = request.query.how ?? null
-      const sold = await sell(shop, fastifyRun(request), how)
-      reply.code(201).header('location', `/payments/${sold.id}`)
-      if (how === 'large') return reply.send(LARGE)
-      if (how === 'binary') return reply.send(Buffer.from(BINARY))
-      if (how?.startsWith('empty')) return reply.code(emptyOf(how)).send()
-      if (how === 'stream') return reply.send(Readable.from(streamed()))
+      const mode = request.query.mode ?? null
+      const payment = await handlePayment(handlerState, fastifyRun(request), mode)
+      reply.code(201).header('location', `/payments/${payment.id}`)
+
+      if (mode === 'large') return reply.send(LARGE_BODY)
+      if (mode === 'binary') return reply.send(Buffer.from(BINARY_BODY))
+      if (mode?.startsWith('empty')) return reply.code(parseEmptyStatus(mode)).send()
+      if (mode === 'stream') return reply.send(Readable.from(generateParts()))
+
       reply.header('set-cookie', ['session=secret', 'theme=dark']).header('vary', 'accept, origin')
-      reply.code(statusOf(how)).send(sold)
-      if (how === 'late-throw') throw new Error('the audit log is down')
-      if (how === 'twice') reply.code(202).send('another answer')
+      reply.code(parseStatus(mode)).send(payment)
+      if (mode === 'late-throw') throw new Error('the audit log is down')
+      if (mode === 'twice') reply.code(202).send('another answer')
       return reply
     },
   })
+
   await app.listen({ port: 0, host: '127.0.0.1' })
-  return { shop, ...(await listen(app.server)), close: () => app.close() }
+  return { handlerState, ...(await listen(app.server)), close: () => app.close() }
 }
 
 export const frameworks: readonly Framework[] = [
   {
     name: 'web-standard handler',
     async start(records, options) {
-      const shop = newShop()
+      const handlerState = createHandlerState()
       const handle = idempotent(records, {
         scope: (request) => request.headers.get('x-tenant') ?? 'anonymous',
         ...options,
       })
-      const guarded = handle((request, run) => webHandler(shop, request, run))
+      const protectedHandler = handle((request, run) => webHandler(handlerState, request, run))
+
+      // A minimal adapter from Node's requests and responses to web-standard ones.
       const server = createServer(async (req, res) => {
         const headers = new Headers()
         for (let i = 0; i < req.rawHeaders.length; i += 2)
@@ -198,8 +224,9 @@ export const frameworks: readonly Framework[] = [
           signal: controller.signal,
           ...(hasBody && { body: Readable.toWeb(req), duplex: 'half' }),
         }
+
         try {
-          const response = await guarded(new Request(`http://shop.test${req.url}`, init as RequestInit))
+          const response = await protectedHandler(new Request(`http://shop.test${req.url}`, init as RequestInit))
           res.statusCode = response.status
           res.setHeader(OUTER_HEADER, '*')
           for (const [name, value] of response.headers) res.appendHeader(name, value)
@@ -210,7 +237,7 @@ export const frameworks: readonly Framework[] = [
           res.end()
         }
       })
-      return { shop, ...(await listen(server)) }
+      return { handlerState, ...(await listen(server)) }
     },
   },
   { name: 'Express 4', start: (records, options) => startExpress(express4, records, options) },
@@ -221,37 +248,38 @@ export const frameworks: readonly Framework[] = [
   {
     name: 'Hono 4 on Node',
     async start(records, options) {
-      const { shop, app } = honoShop(records, options)
+      const { handlerState, app } = createHonoApp(records, options)
       const server = serve({ fetch: app.fetch, port: 0, hostname: '127.0.0.1' }) as Server
       if (!server.listening) await new Promise((resolve) => server.once('listening', resolve))
-      return { shop, ...(await listen(server)) }
+      return { handlerState, ...(await listen(server)) }
     },
   },
   {
     name: 'Hono 4 by fetch',
     async start(records, options) {
-      const { shop, app } = honoShop(records, options)
+      const { handlerState, app } = createHonoApp(records, options)
       const send = async (path: string, init?: RequestInit) => {
         const request = new Request(`http://shop.test${path}`, init)
-        const gone = new Promise<never>((_, reject) => {
+        // Unlike a real fetch, `app.fetch` does not reject when its signal aborts.
+        const aborted = new Promise<never>((_, reject) => {
           request.signal.addEventListener('abort', () => reject(request.signal.reason))
         })
-        return await Promise.race([app.fetch(request), gone])
+        return await Promise.race([app.fetch(request), aborted])
       }
-      return { shop, send, async close() {} }
+      return { handlerState, send, async close() {} }
     },
   },
 ]
 
-function honoShop(records: Records, options?: Options) {
-  const shop = newShop()
+function createHonoApp(records: Records, options?: Options) {
+  const handlerState = createHandlerState()
   const app = new Hono<{ Variables: { run: RunInfo } }>()
   app.use(async (c, next) => {
     c.res.headers.set(OUTER_HEADER, '*')
     await next()
   })
   app.use(honoIdempotent(records, { scope: (c) => c.req.raw.headers.get('x-tenant') ?? 'anonymous', ...options }))
-  app.all('/payments/:id?', (c) => webHandler(shop, c.req.raw, c.get('run')))
+  app.all('/payments/:id?', (c) => webHandler(handlerState, c.req.raw, c.get('run')))
   app.onError((error, c) => c.text('failed', error instanceof HTTPException ? error.status : 500))
-  return { shop, app }
+  return { handlerState, app }
 }

@@ -1,4 +1,5 @@
-// A request can be rejected while its body is still arriving.
+// The middleware can reject a request while its body is still arriving. The client must get the whole rejection, and
+// the unread rest of the upload must not block its next request.
 import { once } from 'node:events'
 import { Agent, createServer, type IncomingMessage, type RequestListener, request } from 'node:http'
 import { type AddressInfo, connect, type Socket } from 'node:net'
@@ -17,13 +18,17 @@ import { listen } from './servers.js'
 
 const MIB = 2 ** 20
 const options = { scope: () => 'ada', bodyBytesMax: 1_000 }
-const KEY = { 'idempotency-key': 'k' }
+const KEY_HEADER = { 'idempotency-key': 'k' }
 const CHUNKED = { 'transfer-encoding': 'chunked' }
+/** One MiB in the framing of a chunked transfer. */
 const CHUNK = Buffer.from(`${MIB.toString(16)}\r\n${'x'.repeat(MIB)}\r\n`)
-const ok = () => new Response()
+const respondOk = () => new Response()
 
-/** Like the adapters of React Router and SvelteKit, it pauses an unread body, and destroys a cancelled one. */
-const listenerOf =
+/**
+ * Adapts a web-standard handler to Node. Like the adapters of React Router and SvelteKit, it pauses an unread body, and
+ * destroys a cancelled one.
+ */
+const toNodeListener =
   (route: (request: Request) => Response | Promise<Response>): RequestListener =>
   async (req, res) => {
     const chunks = req[Symbol.asyncIterator]()
@@ -32,12 +37,13 @@ const listenerOf =
       cancel: () => void req.destroy(),
     })
     const init = { method: 'POST', headers: req.headers, body, duplex: 'half' } as RequestInit
+
     const response = await route(new Request('http://shop.test/', init))
     res.writeHead(response.status, Object.fromEntries(response.headers))
     await pipeline(Readable.from(response.body ?? []), res).catch(() => {})
   }
 
-const honoApp = () => new Hono().post('/', honoIdempotent(memoryRecords(), options), ok)
+const honoApp = () => new Hono().post('/', honoIdempotent(memoryRecords(), options), respondOk)
 
 async function fastifyListener(): Promise<RequestListener> {
   const app = fastify()
@@ -47,24 +53,24 @@ async function fastifyListener(): Promise<RequestListener> {
 }
 
 describe.each<[string, number, object, () => RequestListener | Promise<RequestListener>]>([
-  ['idempotent', 413, KEY, () => listenerOf(idempotent(memoryRecords(), options)(ok))],
-  ['idempotent', 400, {}, () => listenerOf(idempotent(memoryRecords(), options)(ok))],
-  ['fenced', 428, {}, () => listenerOf(fenced({ key: () => 'order', admit() {} })(ok))],
-  ['Hono inside another framework', 413, KEY, () => listenerOf(honoApp().fetch)],
-  ['Hono', 413, KEY, () => getRequestListener(honoApp().fetch, { overrideGlobalObjects: false })],
-  ['Express', 413, KEY, () => express().use(expressIdempotent(memoryRecords(), options))],
-  ['Fastify', 413, KEY, fastifyListener],
-])('%s responds with %d', (_, status, key, create) => {
-  const headers = { ...key, 'content-type': 'application/x-upload' }
+  ['idempotent', 413, KEY_HEADER, () => toNodeListener(idempotent(memoryRecords(), options)(respondOk))],
+  ['idempotent', 400, {}, () => toNodeListener(idempotent(memoryRecords(), options)(respondOk))],
+  ['fenced', 428, {}, () => toNodeListener(fenced({ key: () => 'order', admit() {} })(respondOk))],
+  ['Hono inside another framework', 413, KEY_HEADER, () => toNodeListener(honoApp().fetch)],
+  ['Hono', 413, KEY_HEADER, () => getRequestListener(honoApp().fetch, { overrideGlobalObjects: false })],
+  ['Express', 413, KEY_HEADER, () => express().use(expressIdempotent(memoryRecords(), options))],
+  ['Fastify', 413, KEY_HEADER, fastifyListener],
+])('%s responds with %d', (_, status, keyHeader, createListener) => {
+  const headers = { ...keyHeader, 'content-type': 'application/x-upload' }
 
   async function start(): Promise<{ host: string; port: number }> {
-    const server = createServer(await create())
-    // A blocked connection stays blocked.
-    server.keepAliveTimeout = 0
+    const server = createServer(await createListener())
+    server.keepAliveTimeout = 0 // so that no timeout closes a blocked connection
     onTestFinished((await listen(server)).close)
     return { host: '127.0.0.1', port: (server.address() as AddressInfo).port }
   }
 
+  /** Sends the headers of a chunked upload on a raw socket. */
   async function startUpload(): Promise<Socket> {
     const socket = connect(await start()).on('error', () => {})
     const lines = Object.entries({ host: 'shop.test', ...headers, ...CHUNKED }).map((line) => line.join(': '))
@@ -73,114 +79,148 @@ describe.each<[string, number, object, () => RequestListener | Promise<RequestLi
   }
 
   it.each([
-    ['an announced', { 'content-length': 8 * MIB }],
+    ['a fixed-length', { 'content-length': 8 * MIB }],
     ['a chunked', CHUNKED],
-  ])('to %s upload, and to the next one', async (_, length) => {
-    const [address, agent] = [await start(), new Agent({ keepAlive: true, maxSockets: 1 })]
-    for (const _upload of ['first', 'next']) {
-      const asked = request({ ...address, agent, method: 'POST', headers: { ...headers, ...length } })
+  ])('to %s upload, and to the next upload of a client that reuses its connection', async (_, framing) => {
+    const address = await start()
+    const agent = new Agent({ keepAlive: true, maxSockets: 1 })
+
+    for (const _ of ['first', 'next']) {
+      const clientRequest = request({ ...address, agent, method: 'POST', headers: { ...headers, ...framing } })
       const [[response]] = await Promise.all([
-        once(asked, 'response'),
-        once(asked.end(Buffer.alloc(8 * MIB)), 'finish'),
+        once(clientRequest, 'response'),
+        once(clientRequest.end(Buffer.alloc(8 * MIB)), 'finish'),
       ])
+
       const text = Buffer.concat(await (response as IncomingMessage).toArray()).toString()
-      expect([response.statusCode, JSON.parse(text).status]).toEqual([status, status])
+      expect(response.statusCode).toBe(status)
+      expect(JSON.parse(text).status).toBe(status)
     }
   })
 
   it('to a client that reads only after it has sent its whole upload', async () => {
     const socket = await startUpload()
     const upload = Buffer.concat([...Array(16).fill(CHUNK), Buffer.from('0\r\n\r\n')])
-    expect(await new Promise((resolve) => socket.write(upload, resolve))).toBeFalsy()
+
+    const writeError = await new Promise((resolve) => socket.write(upload, resolve))
+
+    expect(writeError).toBeFalsy()
     expect(String(await once(socket, 'data'))).toContain(`HTTP/1.1 ${status}`)
   })
 
   it('to an endless upload, and then closes its connection', async () => {
     const socket = await startUpload()
-    const send = () => socket.write(CHUNK, (error) => error ?? send())
-    send()
+    const sendUntilError = () => socket.write(CHUNK, (error) => error ?? sendUntilError())
+
+    sendUntilError()
+
     expect(String(await once(socket, 'data'))).toContain(`HTTP/1.1 ${status}`)
     await new Promise((resolve) => socket.once('close', resolve))
   })
 })
 
 describe.each<[string, string, object, (app: Hono) => Hono]>([
-  ['honoIdempotent', 'KEY_MISSING', {}, (app) => app.post('/', honoIdempotent(memoryRecords(), options), ok)],
-  ['honoIdempotent', 'BODY_TOO_LARGE', KEY, (app) => app.post('/', honoIdempotent(memoryRecords(), options), ok)],
-  ['idempotent', 'KEY_MISSING', {}, (app) => app.all('/', (c) => idempotent(memoryRecords(), options)(ok)(c.req.raw))],
+  ['honoIdempotent', 'KEY_MISSING', {}, (app) => app.post('/', honoIdempotent(memoryRecords(), options), respondOk)],
+  [
+    'honoIdempotent',
+    'BODY_TOO_LARGE',
+    KEY_HEADER,
+    (app) => app.post('/', honoIdempotent(memoryRecords(), options), respondOk),
+  ],
+  [
+    'idempotent',
+    'KEY_MISSING',
+    {},
+    (app) => app.all('/', (c) => idempotent(memoryRecords(), options)(respondOk)(c.req.raw)),
+  ],
   [
     'idempotent',
     'BODY_TOO_LARGE',
-    KEY,
-    (app) => app.all('/', (c) => idempotent(memoryRecords(), options)(ok)(c.req.raw)),
+    KEY_HEADER,
+    (app) => app.all('/', (c) => idempotent(memoryRecords(), options)(respondOk)(c.req.raw)),
   ],
   [
     'fenced',
     'GRANT_MISSING',
     {},
-    (app) => app.all('/', (c) => fenced({ key: () => 'order', admit() {} })(ok)(c.req.raw)),
+    (app) => app.all('/', (c) => fenced({ key: () => 'order', admit() {} })(respondOk)(c.req.raw)),
   ],
-])('a middleware wraps the rejection of %s with %s in an envelope', (_, code, key, addRoute) => {
+])('when %s rejects with %s, and another middleware wraps the body', (_, code, keyHeader, addRoute) => {
   it.each([
-    ['an announced', { 'content-length': MIB }],
+    ['a fixed-length', { 'content-length': MIB }],
     ['a chunked', CHUNKED],
-  ])('and the client of %s upload can read all of it', async (_, length) => {
+  ])('the client of %s upload receives the whole wrapped rejection', async (_, framing) => {
     const app = new Hono().use(async (c, next) => {
       await next()
       c.res = new Response(JSON.stringify({ requestId: 'r-1', error: await c.res.json() }), c.res)
     })
-    const server = createServer(listenerOf(addRoute(app).fetch))
+    const server = createServer(toNodeListener(addRoute(app).fetch))
     onTestFinished((await listen(server)).close)
     const { port } = server.address() as AddressInfo
-    const asked = request({ host: '127.0.0.1', port, method: 'POST', headers: { ...key, ...length } })
-    const [response] = await once(asked.end(Buffer.alloc(MIB)), 'response')
+
+    const clientRequest = request({ host: '127.0.0.1', port, method: 'POST', headers: { ...keyHeader, ...framing } })
+    const [response] = await once(clientRequest.end(Buffer.alloc(MIB)), 'response')
+
     const text = Buffer.concat(await (response as IncomingMessage).toArray()).toString()
     expect(JSON.parse(text)).toMatchObject({ requestId: 'r-1', error: { code } })
   })
 })
 
 describe('a web-standard handler', () => {
-  const post = (body: RequestInit['body'], headers: object) =>
+  const makePost = (body: RequestInit['body'], headers: object) =>
     new Request('http://shop.test/', { method: 'POST', headers, body, duplex: 'half' } as RequestInit)
 
   it('discards a bounded part of an endless upload, and never cancels it', async () => {
-    const [chunk, seen] = [new Uint8Array(MIB), { bytes: 0, isCancelled: false }]
+    const chunk = new Uint8Array(MIB)
+    let pulledBytes = 0
+    let isCancelled = false
     const endless = new ReadableStream({
       pull(controller) {
-        seen.bytes += MIB
-        if (seen.bytes > 2 * DISCARD_BYTES_MAX) controller.close()
+        pulledBytes += MIB
+        // The stream does end, far past the limit, so that a missing limit fails the test instead of hanging it.
+        if (pulledBytes > 2 * DISCARD_BYTES_MAX) controller.close()
         else controller.enqueue(chunk)
       },
       cancel() {
-        seen.isCancelled = true
+        isCancelled = true
       },
     })
-    const response = await idempotent(memoryRecords(), options)(ok)(post(endless, { ...KEY, ...CHUNKED }))
+
+    const response = await idempotent(memoryRecords(), options)(respondOk)(
+      makePost(endless, { ...KEY_HEADER, ...CHUNKED }),
+    )
+
     expect(await response.json()).toMatchObject({ code: 'BODY_TOO_LARGE' })
-    expect(seen.bytes).toBeLessThan(DISCARD_BYTES_MAX + 5 * MIB)
-    expect(seen.isCancelled).toBe(false)
+    expect(pulledBytes).toBeLessThan(DISCARD_BYTES_MAX + 5 * MIB) // allows for chunks that the streams read ahead
+    expect(isCancelled).toBe(false)
   })
 
   it('ends its response after 10 seconds if the upload stalls', async () => {
     const clock = new VirtualClock()
-    const route = idempotent(memoryRecords(), { ...options, clock })(ok)
-    const response = await route(post(new ReadableStream(), { ...KEY, 'content-length': String(MIB) }))
+    const route = idempotent(memoryRecords(), { ...options, clock })(respondOk)
+    const response = await route(makePost(new ReadableStream(), { ...KEY_HEADER, 'content-length': String(MIB) }))
+
     const startMs = clock.monoMs()
     const text = await clock.advanceUntil(response.text())
+
     expect(clock.monoMs() - startMs).toBe(10_000)
     expect(JSON.parse(text)).toMatchObject({ code: 'BODY_TOO_LARGE' })
   })
 
   it('leaves the body of a rejected request to a middleware that reads it before the response is sent', async () => {
-    const asked = post('tea', CHUNKED)
-    const response = await idempotent(memoryRecords(), options)(ok)(asked)
+    const webRequest = makePost('tea', CHUNKED)
+
+    const response = await idempotent(memoryRecords(), options)(respondOk)(webRequest)
     await new Promise((resolve) => setImmediate(resolve))
-    expect(await asked.text()).toBe('tea')
+
+    expect(await webRequest.text()).toBe('tea')
     expect(await response.json()).toMatchObject({ code: 'KEY_MISSING' })
   })
 
-  it('keeps the connection after it has rejected a short body', async () => {
-    const response = await idempotent(memoryRecords(), options)(ok)(post('tea', { 'content-length': '3' }))
-    expect([response.status, response.headers.get('connection')]).toEqual([400, null])
+  it('does not ask to close the connection when it rejects a request with a short body', async () => {
+    const response = await idempotent(memoryRecords(), options)(respondOk)(makePost('tea', { 'content-length': '3' }))
+
+    expect(response.status).toBe(400)
+    expect(response.headers.get('connection')).toBe(null)
   })
 })

@@ -1,4 +1,5 @@
-// Files belong to the payload, the boundary of a form does not: with each way in which people receive files.
+// A request's fingerprint covers its uploaded files, but not the multipart boundary, which is new in every retry. This
+// is checked with each common way to parse uploads.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type IncomingMessage, type Server } from 'node:http'
 import { tmpdir } from 'node:os'
@@ -15,26 +16,29 @@ import multer from 'multer'
 import { afterAll, describe, expect, it } from 'vitest'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent, idempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
-import { listen } from './servers.js'
+import { listen, type TestServer } from './servers.js'
 
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-uploads-'))
 afterAll(() => rmSync(folder, { recursive: true }))
 
 const scope = () => 'a'
-type Upload = Omit<Awaited<ReturnType<typeof listen>>, 'shop'>
-interface Way {
+
+interface UploadSetup {
   readonly name: string
-  /** Whether the parser keeps the names and types of files, and the order of fields. */
-  readonly keeps?: 'all' | 'files' | 'bytes'
-  start(): Promise<Upload>
+  /**
+   * How much of the form the middleware sees after the parser. 'bytes' is only the content, 'files' adds the names and
+   * types of files, and 'all' (the default) adds the order of fields.
+   */
+  readonly preserves?: 'all' | 'files' | 'bytes'
+  start(): Promise<TestServer>
 }
 
-/** The text of the files of a form, in the order of its fields. */
-async function filesOf(form: FormData): Promise<string[]> {
+/** Returns the text of the files of a form, in the order of its fields. */
+async function readFiles(form: FormData): Promise<string[]> {
   return await Promise.all([...form.values()].flatMap((value) => (typeof value === 'string' ? [] : [value.text()])))
 }
 
-async function byBusboy(request: IncomingMessage): Promise<string[]> {
+async function readFilesWithBusboy(request: IncomingMessage): Promise<string[]> {
   const files: Promise<string>[] = []
   await new Promise((resolve, reject) => {
     const parser = busboy({ headers: request.headers })
@@ -45,66 +49,72 @@ async function byBusboy(request: IncomingMessage): Promise<string[]> {
   return await Promise.all(files)
 }
 
-const onExpress = (create: typeof express, version: string): Way[] => {
+const expressSetups = (create: typeof express, version: string): UploadSetup[] => {
   const middleware = () => expressIdempotent(memoryRecords(), { scope })
-  const stored = (req: express.Request) => (req.files as Express.Multer.File[]).map(({ size }) => size)
-  const start = (set: (app: express.Express) => void) => async () => {
+  const fileSizes = (req: express.Request) => (req.files as Express.Multer.File[]).map(({ size }) => size)
+  const startWith = (addRoutes: (app: express.Express) => void) => async () => {
     const app = create()
     app.use(create.json(), create.urlencoded({ extended: true }))
-    set(app)
+    addRoutes(app)
     return await listen(createServer(app))
   }
-  const [memory, disk] = [multer(), multer({ dest: folder })]
+  const memoryMulter = multer()
+  const diskMulter = multer({ dest: folder })
+
   return [
     {
       name: `${version}, after multer in memory`,
-      keeps: 'files',
-      start: start((app) =>
-        app.post('/', memory.any(), middleware(), (req, res) => {
-          res.json(stored(req))
+      preserves: 'files',
+      start: startWith((app) =>
+        app.post('/', memoryMulter.any(), middleware(), (req, res) => {
+          res.json(fileSizes(req))
         }),
       ),
     },
     {
       name: `${version}, after multer on disk`,
-      keeps: 'files',
-      start: start((app) =>
-        app.post('/', disk.any(), middleware(), (req, res) => {
-          res.json(stored(req))
+      preserves: 'files',
+      start: startWith((app) =>
+        app.post('/', diskMulter.any(), middleware(), (req, res) => {
+          res.json(fileSizes(req))
         }),
       ),
     },
     {
       name: `${version}, after multer with named fields`,
-      keeps: 'files',
-      start: start((app) =>
-        app.post('/', memory.fields([{ name: 'a' }, { name: 'b' }]), middleware(), (req, res) => {
+      preserves: 'files',
+      start: startWith((app) =>
+        app.post('/', memoryMulter.fields([{ name: 'a' }, { name: 'b' }]), middleware(), (req, res) => {
           res.json(Object.keys(req.files ?? {}))
         }),
       ),
     },
     {
       name: `${version}, before multer`,
-      start: start((app) =>
-        app.use(middleware()).post('/', memory.any(), (req, res) => {
-          res.json(stored(req))
+      start: startWith((app) =>
+        app.use(middleware()).post('/', memoryMulter.any(), (req, res) => {
+          res.json(fileSizes(req))
         }),
       ),
     },
     {
       name: `${version}, before a handler with busboy`,
-      start: start((app) =>
+      start: startWith((app) =>
         app.use(middleware()).post('/', (req, res, next) => {
-          byBusboy(req).then((files) => res.json(files), next)
+          readFilesWithBusboy(req).then((files) => res.json(files), next)
         }),
       ),
     },
   ]
 }
 
-const onFastify = (name: string, keeps: 'all' | 'files' | 'bytes', attachFieldsToBody?: true | 'keyValues'): Way => ({
+const fastifySetup = (
+  name: string,
+  preserves: 'all' | 'files' | 'bytes',
+  attachFieldsToBody?: true | 'keyValues',
+): UploadSetup => ({
   name: `Fastify 5, ${name}`,
-  keeps,
+  preserves,
   async start() {
     const app = fastify()
     await app.register(multipart, attachFieldsToBody === undefined ? {} : { attachFieldsToBody })
@@ -114,88 +124,106 @@ const onFastify = (name: string, keeps: 'all' | 'files' | 'bytes', attachFieldsT
       for await (const file of request.files()) sizes.push((await file.toBuffer()).length)
       return sizes
     })
+
     await app.listen({ port: 0, host: '127.0.0.1' })
     return { ...(await listen(app.server)), close: () => app.close() }
   },
 })
 
-const onHono = (name: string, set: (app: Hono, middleware: ReturnType<typeof honoIdempotent>) => void): Way => ({
+const honoSetup = (
+  name: string,
+  addRoutes: (app: Hono, middleware: ReturnType<typeof honoIdempotent>) => void,
+): UploadSetup => ({
   name: `Hono 4, ${name}`,
   async start() {
     const app = new Hono()
-    set(app, honoIdempotent(memoryRecords(), { scope }))
+    addRoutes(app, honoIdempotent(memoryRecords(), { scope }))
+
     const server = serve({ fetch: app.fetch, port: 0, hostname: '127.0.0.1' }) as Server
     if (!server.listening) await new Promise((resolve) => server.once('listening', resolve))
     return await listen(server)
   },
 })
 
-const ways: readonly Way[] = [
+/** Each handler responds with a list that has an entry for each file or field that it received. */
+const uploadSetups: readonly UploadSetup[] = [
   {
     name: 'a web-standard handler',
     async start() {
       const handler = idempotent(memoryRecords(), { scope })(async (request) =>
-        Response.json(await filesOf(await request.formData())),
+        Response.json(await readFiles(await request.formData())),
       )
       return { send: async (path, init) => handler(new Request(`http://shop.test${path}`, init)), async close() {} }
     },
   },
-  ...onExpress(express4, 'Express 4'),
-  ...onExpress(express, 'Express 5'),
-  onFastify('read by the handler', 'all'),
-  onFastify('with fields attached to the body', 'files', true),
-  onFastify('with values attached to the body', 'bytes', 'keyValues'),
-  onHono('parseBody', (app, middleware) =>
+  ...expressSetups(express4, 'Express 4'),
+  ...expressSetups(express, 'Express 5'),
+  fastifySetup('read by the handler', 'all'),
+  fastifySetup('with fields attached to the body', 'files', true),
+  fastifySetup('with values attached to the body', 'bytes', 'keyValues'),
+  honoSetup('parseBody', (app, middleware) =>
     app.post('/', middleware, async (c) => c.json(Object.keys(await c.req.parseBody()))),
   ),
-  onHono('formData', (app, middleware) =>
-    app.post('/', middleware, async (c) => c.json(await filesOf(await c.req.formData()))),
+  honoSetup('formData', (app, middleware) =>
+    app.post('/', middleware, async (c) => c.json(await readFiles(await c.req.formData()))),
   ),
-  onHono('after a validator', (app, middleware) => {
+  honoSetup('after a validator', (app, middleware) => {
     app.use(async (c, next) => {
       await c.req.parseBody()
       await next()
     })
-    app.post('/', middleware, async (c) => c.json(await filesOf(await c.req.formData())))
+    app.post('/', middleware, async (c) => c.json(await readFiles(await c.req.formData())))
   }),
 ]
 
 type Field = readonly [name: string, value: string | File]
-const file = (content: string, name = 'a.txt', type = 'text/plain') => new File([content], name, { type })
+const makeFile = (content: string, name = 'a.txt', type = 'text/plain') => new File([content], name, { type })
 const FORM: readonly Field[] = [
   ['title', 'invoice'],
-  ['a', file('one\r\n--two')],
-  ['b', file('\0\xff')],
+  ['a', makeFile('one\r\n--two')], // resembles a multipart boundary
+  ['b', makeFile('\0\xff')],
 ]
 
-describe.each(ways)('$name', ({ start, keeps = 'all' }) => {
-  const replace = (...fields: Field[]) =>
+describe.each(uploadSetups)('$name', ({ start, preserves = 'all' }) => {
+  const formWith = (...fields: Field[]) =>
     FORM.map((field) => fields.find(([name]) => name === field[0]) ?? field) as readonly Field[]
-  const others: Record<string, readonly Field[]> = {
-    'other bytes': replace(['a', file('one\r\n--twO')]),
-    'another text': replace(['title', 'Invoice']),
-    ...(keeps !== 'bytes' && {
-      'another file name': replace(['a', file('one\r\n--two', 'b.txt')]),
-      'another type': replace(['a', file('one\r\n--two', 'a.txt', 'text/csv')]),
+  const differentForms: Record<string, readonly Field[]> = {
+    'other bytes': formWith(['a', makeFile('one\r\n--twO')]),
+    'another text': formWith(['title', 'Invoice']),
+    ...(preserves !== 'bytes' && {
+      'another file name': formWith(['a', makeFile('one\r\n--two', 'b.txt')]),
+      'another type': formWith(['a', makeFile('one\r\n--two', 'a.txt', 'text/csv')]),
     }),
-    ...(keeps === 'all' && { 'another order': [...FORM].reverse() }),
+    ...(preserves === 'all' && { 'another order': [...FORM].reverse() }),
   }
 
-  it('the same form again gets the first answer; another is refused', async () => {
+  it('a retry of the same form is replayed, and a form that differs gets 422', async () => {
     const { send, close } = await start()
     const upload = async (fields: readonly Field[]) => {
       const body = new FormData()
       for (const [name, value] of fields) body.append(name, value)
       const response = await send('/', { method: 'POST', headers: { 'idempotency-key': 'upload-1' }, body })
-      return [response.status, response.headers.get('idempotency-replayed'), await response.text()]
+      return {
+        status: response.status,
+        replayed: response.headers.get('idempotency-replayed'),
+        text: await response.text(),
+      }
     }
+
     try {
-      const [status, replayed, answer] = await upload(FORM)
-      expect([status, replayed]).toEqual([200, null])
-      expect(JSON.parse(String(answer)).length).toBeGreaterThanOrEqual(2) // the handler has got both files
-      expect(await upload(FORM)).toEqual([200, 'true', answer])
-      for (const [about, fields] of Object.entries(others)) expect((await upload(fields))[0], about).toBe(422)
-      expect(await upload(FORM)).toEqual([200, 'true', answer])
+      const first = await upload(FORM)
+      expect(first).toMatchObject({ status: 200, replayed: null })
+      expect(JSON.parse(first.text).length).toBeGreaterThanOrEqual(2) // the handler received both files
+
+      const replay = { status: 200, replayed: 'true', text: first.text }
+      expect(await upload(FORM)).toEqual(replay)
+
+      for (const [difference, fields] of Object.entries(differentForms)) {
+        expect((await upload(fields)).status, difference).toBe(422)
+      }
+
+      // The rejected forms have not changed the record.
+      expect(await upload(FORM)).toEqual(replay)
     } finally {
       await close()
     }

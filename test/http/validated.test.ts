@@ -1,7 +1,9 @@
-// The fingerprint of a body in which a validator has converted fields to dates and other values.
+// A validator can convert fields of a request body to dates, URLs and other objects before the middleware sees it. The
+// fingerprint of such a body must still tell a retry from a different request.
 import { describe, expect, it } from 'vitest'
 import { fingerprintOfRequest } from '../../src/http/request-fingerprint.js'
 
+/** Like the classes of decimal libraries, it shows its value only through `toJSON`. */
 class Decimal {
   readonly #digits: string
   constructor(digits: string) {
@@ -20,22 +22,27 @@ describe.each(['application/json', 'application/x-www-form-urlencoded', 'multipa
     ['URL', (text: string) => new URL(text), 'https://shop.test/a', 'https://shop.test/b'],
     ['Decimal', (text: string) => new Decimal(text), '1.10', '1.11'],
     ['BigInt', BigInt, '9007199254740993', '9007199254740992'],
-  ])('a %s has the fingerprint of its string', async (_, convert, text, otherText) => {
-    const converted = await fingerprint({ items: [{ value: convert(text) }], note: undefined, count: 1 })
-    expect(converted).toBe(await fingerprint({ count: 1, items: [{ value: text }] }))
-    expect(converted).not.toBe(await fingerprint({ items: [{ value: convert(otherText) }], count: 1 }))
-  })
+  ])(
+    'a %s field has the same fingerprint as its string, and differs from another value',
+    async (_, convert, text, otherText) => {
+      const converted = await fingerprint({ items: [{ value: convert(text) }], note: undefined, count: 1 })
 
-  it('a value whose content JSON would lose is rejected by its name', async () => {
+      expect(converted).toBe(await fingerprint({ count: 1, items: [{ value: text }] }))
+      expect(converted).not.toBe(await fingerprint({ items: [{ value: convert(otherText) }], count: 1 }))
+    },
+  )
+
+  it('a Set, whose content JSON would lose, is rejected with an error that names its path', async () => {
     await expect(fingerprint({ at: new Date(0), tags: [new Set(['a'])] })).rejects.toThrow(
       /value\.tags\[0\].*idempotency key/,
     )
   })
 })
 
-it('the fingerprints in records of version 1.0.0 still match', async () => {
+it('bodies with unusual values have the same fingerprints as in version 1.0.0', async () => {
   const head = { method: 'POST', target: '/', contentType: 'application/json' }
   const bodies = [{ b: 0.1 + 0.2, a: undefined }, { b: '\ud800', a: 1 }, { a: Infinity }, { a: { toJSON: () => 1 } }]
+
   expect(await Promise.all(bodies.map((body) => fingerprintOfRequest(head, body)))).toMatchInlineSnapshot(`
     [
       "h1-2304c52a0431abd1f76bca5655361d3f527e0964393fa176a25a4e09a536e2ef",
