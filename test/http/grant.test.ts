@@ -263,6 +263,7 @@ describe('fencedFetch', () => {
       const response = await fencedFetch(lease)(`${server.url}/from`, { method: 'PUT', body: 'paid' })
       expect(response.status).toBe(307)
     }
+    expect(server.requests).toHaveLength(3) // one for each location, so none arrived through localhost
     expect(otherServer.requests).toEqual([])
 
     // For comparison: plain fetch forwards custom headers to the other origin.
@@ -281,6 +282,7 @@ describe('fencedFetch', () => {
 
     await expect(fencedFetch(lease)(server.url, { redirect: 'error' })).rejects.toThrow()
     expect((await fencedFetch(lease)(server.url, { redirect: 'manual' })).status).toBe(302)
+    expect(server.requests).toHaveLength(23) // one more for each of these two calls
     await lease.release()
   })
 
@@ -290,6 +292,7 @@ describe('fencedFetch', () => {
 
     await fencedFetch(lease)(server.url, { method: 'PUT', body, duplex: 'half' } as unknown as RequestInit)
 
+    expect(server.requests).toHaveLength(1)
     expect(server.requests[0]?.body).toBe('paid')
     await lease.release()
   })
