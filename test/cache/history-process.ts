@@ -1,5 +1,7 @@
-// A process of history.test.ts. It reads and writes rows through the cache and through a naive cache-aside, and records
-// every call. Arguments: its number, the port of the database, the topology of Redis, and its ports.
+// The child process of history.test.ts. It reads and writes rows through the cache and through a naive cache-aside, and
+// records every call. The "database" is a second Redis server, in which each row is just a version counter.
+//
+// Arguments: the index of this process, the port of the database, the topology of the cache's Redis, and its ports.
 
 import { createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
@@ -7,106 +9,128 @@ import { Cluster, Redis } from 'ioredis'
 import { realSleep } from '../servers/waiting.js'
 import { serve } from './remote.js'
 
-export type Way = 'read-after-write' | 'strong' | 'naive'
+/** Two consistency levels of the cache, and the naive cache-aside. Each strategy has its own rows. */
+export type Strategy = 'read-after-write' | 'strong' | 'naive'
 
-/** A read at its start, or a write at its end. The time is in ms of a clock that all processes share. */
 export interface RecordedCall {
-  readonly way: Way
+  readonly strategy: Strategy
   readonly id: number
   readonly version: number
-  at: number
+  /** The start of a read, or the end of a write, on a clock that all processes share. */
+  atMs: number
 }
 
-const IDS = Array.from({ length: 150 }, (_, i) => i)
-const WAYS = ['read-after-write', 'strong', 'naive'] as const
-const [place, databasePort, topology, ...ports] = process.argv.slice(2)
+const ROW_IDS = Array.from({ length: 150 }, (_, i) => i)
+const STRATEGIES = ['read-after-write', 'strong', 'naive'] as const
+const [processIndex, databasePort, topology, ...ports] = process.argv.slice(2)
 const host = '127.0.0.1'
 const nodes = ports.map((port) => ({ host, port: Number(port) }))
-const now = () => Number(process.hrtime.bigint()) / 1e6
+const nowMs = () => Number(process.hrtime.bigint()) / 1e6
 const ignore = () => {}
 
 const database = new Redis(Number(databasePort), host)
-// One process follows Sentinel's announcement at once. The other stays on the old primary until that is demoted.
-const sentinel = { name: 'holdfast', sentinels: nodes, failoverDetector: place === '0' }
+// One process follows Sentinel's announcement immediately. The other stays on the old primary until that is demoted.
+const sentinelOptions = { name: 'holdfast', sentinels: nodes, failoverDetector: processIndex === '0' }
 const redis =
-  topology === 'cluster' ? new Cluster(nodes) : new Redis(topology === 'sentinel' ? sentinel : { ...nodes[0] })
+  topology === 'cluster' ? new Cluster(nodes) : new Redis(topology === 'sentinel' ? sentinelOptions : { ...nodes[0] })
 redis.on('error', ignore)
 
 const reads: RecordedCall[] = []
 const writes: RecordedCall[] = []
-/** The writes that ended while the store was down. Their invalidations count from `store-up`. */
-let delayed: RecordedCall[] | undefined
+/** Set during an outage. The cache delays the invalidations of these writes, so they count as ending at `store-up`. */
+let writesDuringOutage: RecordedCall[] | undefined
 const cache = createCache({
   store: redisCacheStore(redis),
   storeTimeoutMs: 2_000,
   onEvent({ type }) {
-    if (type === 'store-down') delayed ??= []
+    if (type === 'store-down') writesDuringOutage ??= []
     if (type !== 'store-up') return
-    for (const write of delayed ?? []) writes.push({ ...write, at: now() })
-    delayed = undefined
+
+    for (const write of writesDuringOutage ?? []) writes.push({ ...write, atMs: nowMs() })
+    writesDuringOutage = undefined
   },
 })
 
-const query = async (way: Way, id: number) => Number(await database.get(`${way}:${id}`))
-const commit = (way: Way, id: number) => database.incr(`${way}:${id}`)
-const namespaceOf = (way: 'read-after-write' | 'strong') =>
-  cache.namespace(way, { consistency: way, ttlMs: 600_000, load: (id: number) => query(way, id) })
-const namespaces = { 'read-after-write': namespaceOf('read-after-write'), strong: namespaceOf('strong') }
+const queryVersion = async (strategy: Strategy, id: number) => Number(await database.get(`${strategy}:${id}`))
+const incrementVersion = (strategy: Strategy, id: number) => database.incr(`${strategy}:${id}`)
+const createNamespace = (consistency: 'read-after-write' | 'strong') =>
+  cache.namespace(consistency, { consistency, ttlMs: 600_000, load: (id: number) => queryVersion(consistency, id) })
+const namespaces = { 'read-after-write': createNamespace('read-after-write'), strong: createNamespace('strong') }
 
-async function get(way: Way, id: number): Promise<number> {
-  if (way !== 'naive') return namespaces[way].get(id)
+async function getCachedVersion(strategy: Strategy, id: number): Promise<number> {
+  if (strategy !== 'naive') return namespaces[strategy].get(id)
+
   const cached = await redis.get(`naive:${id}`)
   if (cached !== null) return Number(cached)
-  const version = await query(way, id)
+  const version = await queryVersion(strategy, id)
   await redis.set(`naive:${id}`, version)
   return version
 }
 
-async function read(way: Way, id: number): Promise<void> {
-  const at = now()
-  reads.push({ way, id, at, version: await get(way, id) })
+async function readAndRecord(strategy: Strategy, id: number): Promise<void> {
+  const atMs = nowMs()
+  reads.push({ strategy, id, atMs, version: await getCachedVersion(strategy, id) })
 }
 
-async function write(way: Way, id: number): Promise<void> {
-  const version = await (way === 'naive' ? commit(way, id) : namespaces[way].update(id, () => commit(way, id)))
-  if (way === 'naive') await redis.del(`naive:${id}`)
-  ;((way === 'naive' ? undefined : delayed) ?? writes).push({ way, id, version, at: now() })
+async function writeAndRecord(strategy: Strategy, id: number): Promise<void> {
+  const commit = () => incrementVersion(strategy, id)
+  const version = await (strategy === 'naive' ? commit() : namespaces[strategy].update(id, commit))
+  if (strategy === 'naive') await redis.del(`naive:${id}`)
+
+  const log = strategy === 'naive' ? writes : (writesDuringOutage ?? writes)
+  log.push({ strategy, id, version, atMs: nowMs() })
 }
 
 let isRunning = true
-let loops: Promise<void>[] = []
-async function repeat(call: (id: number) => Promise<void>, pauseMs: number): Promise<void> {
-  for (; isRunning; await realSleep(pauseMs)) await call(Math.floor(Math.random() * IDS.length)).catch(ignore)
+let trafficLoops: Promise<void>[] = []
+async function repeatOnRandomRows(call: (id: number) => Promise<void>, pauseMs: number): Promise<void> {
+  for (; isRunning; await realSleep(pauseMs)) await call(Math.floor(Math.random() * ROW_IDS.length)).catch(ignore)
 }
 
 const functions = {
-  /** Reads every row in every way. Returns the number of hits. */
+  /** Reads every row with every strategy. Returns the number of hits in the cache's two namespaces. */
   async readAll(): Promise<number> {
-    const hits = () => namespaces.strong.stats.hits + namespaces['read-after-write'].stats.hits
-    const before = hits()
-    await Promise.all(WAYS.flatMap((way) => IDS.map((id) => read(way, id).catch(ignore))))
-    return hits() - before
+    const countHits = () => namespaces.strong.stats.hits + namespaces['read-after-write'].stats.hits
+    const hitsBefore = countHits()
+    await Promise.all(STRATEGIES.flatMap((strategy) => ROW_IDS.map((id) => readAndRecord(strategy, id).catch(ignore))))
+    return countHits() - hitsBefore
   },
-  start(): void {
-    loops = WAYS.flatMap((way) => [repeat((id) => read(way, id), 20), repeat((id) => write(way, id), 100)])
+
+  startTraffic(): void {
+    trafficLoops = STRATEGIES.flatMap((strategy) => [
+      repeatOnRandomRows((id) => readAndRecord(strategy, id), 20),
+      repeatOnRandomRows((id) => writeAndRecord(strategy, id), 100),
+    ])
   },
-  writeCount: () => Math.min(...WAYS.map((way) => writes.filter((one) => one.way === way).length)),
-  /** Resolves 1.2 seconds after this process has reached the server with this port. A busy machine stretches that time. */
-  async settleOn(port: number, key: string): Promise<{ movedAt: number; settledAt: number }> {
-    const isThere = async () => {
-      const info = await redis.eval("return redis.call('info', 'server')", 1, key).catch(ignore)
+
+  /** The number of writes of the strategy that has made the fewest. */
+  minWriteCount: () =>
+    Math.min(...STRATEGIES.map((strategy) => writes.filter((write) => write.strategy === strategy).length)),
+
+  /**
+   * Resolves 1.2 seconds after this process has reached the server on `port`, and not during an outage. A busy machine
+   * stretches that time. In a Cluster, `routingKey` selects the node to ask.
+   */
+  async settleOnPrimary(port: number, routingKey: string): Promise<{ reachedAtMs: number; settledAtMs: number }> {
+    const hasReachedPrimary = async () => {
+      const info = await redis.eval("return redis.call('info', 'server')", 1, routingKey).catch(ignore)
       return String(info).includes(`tcp_port:${port}\r`)
     }
-    while (!(await isThere())) await realSleep(50)
-    const movedAt = now()
-    for (let ticks = 0; ticks < 12 || delayed !== undefined; ticks++) await realSleep(100).then(isThere)
-    return { movedAt, settledAt: now() }
+
+    while (!(await hasReachedPrimary())) await realSleep(50)
+    const reachedAtMs = nowMs()
+
+    for (let ticks = 0; ticks < 12 || writesDuringOutage !== undefined; ticks++)
+      await realSleep(100).then(hasReachedPrimary)
+    return { reachedAtMs, settledAtMs: nowMs() }
   },
-  async stop(): Promise<void> {
+
+  async stopTraffic(): Promise<void> {
     isRunning = false
-    await Promise.all(loops)
+    await Promise.all(trafficLoops)
   },
-  calls: () => ({ reads, writes }),
+
+  recordedCalls: () => ({ reads, writes }),
 }
 export type Program = typeof functions
 serve(functions)

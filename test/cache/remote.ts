@@ -3,7 +3,7 @@ import { type ChildProcess, fork } from 'node:child_process'
 import { fastStartEnv } from '../runner/fast-start.js'
 import { freeze } from '../servers/freezing.js'
 
-type Functions = Record<string, (...args: never[]) => unknown>
+type ServedFunctions = Record<string, (...args: never[]) => unknown>
 
 interface Reply {
   readonly id: number
@@ -11,11 +11,11 @@ interface Reply {
   readonly error?: string
 }
 
-/** The id of the reply with which a program says that it is ready. */
-const READY = 0
+/** A program sends a reply with this id, without a call, as soon as it is ready. */
+const READY_ID = 0
 
-/** In the program: answers calls, and exits when the parent has gone. */
-export function serve(functions: Functions): void {
+/** Call this in the child process. It responds to the calls of a `RemoteProcess`, and exits with its parent. */
+export function serve(functions: ServedFunctions): void {
   process.on('disconnect', () => process.exit())
   process.on('message', async ({ id, name, args }: { id: number; name: string; args: never[] }) => {
     try {
@@ -24,22 +24,23 @@ export function serve(functions: Functions): void {
       process.send?.({ id, error: String(error) })
     }
   })
-  process.send?.({ id: READY })
+  process.send?.({ id: READY_ID })
 }
 
-export class RemoteProcess<Served extends Functions> {
+export class RemoteProcess<Served extends ServedFunctions> {
   readonly #child: ChildProcess
-  readonly #waiting = new Map<number, (reply: Reply) => void>()
-  readonly #ready = this.#reply(READY)
-  #lastId = READY
+  readonly #pendingCalls = new Map<number, (reply: Reply) => void>()
+  readonly #ready = this.#waitForReply(READY_ID)
+  #lastId = READY_ID
 
-  /** `program` is a path from `bundled`. */
+  /** `program` is a path from `bundleProgram`. */
   constructor(program: string, args: readonly (string | number)[]) {
     this.#child = fork(program, args.map(String), { env: { ...process.env, ...fastStartEnv() }, execArgv: [] })
-    this.#ready.catch(() => {}) // the first call reports it
-    this.#child.on('message', (reply: Reply) => this.#waiting.get(reply.id)?.(reply))
+    this.#ready.catch(() => {}) // the first call reports a failure to start
+
+    this.#child.on('message', (reply: Reply) => this.#pendingCalls.get(reply.id)?.(reply))
     this.#child.on('exit', () => {
-      for (const [id, settle] of this.#waiting) settle({ id, error: 'the process has ended' })
+      for (const [id, settle] of this.#pendingCalls) settle({ id, error: 'the process has ended' })
     })
   }
 
@@ -48,12 +49,14 @@ export class RemoteProcess<Served extends Functions> {
     ...args: Parameters<Served[Name]>
   ): Promise<Awaited<ReturnType<Served[Name]>>> {
     await this.#ready
+
     this.#child.channel?.ref()
     this.#child.ref()
     this.#child.send({ id: ++this.#lastId, name, args })
-    return this.#reply(this.#lastId) as never
+    return this.#waitForReply(this.#lastId) as never
   }
 
+  /** Suspends the process until `work` has settled. */
   async whileFrozen(work: () => Promise<unknown>): Promise<void> {
     await freeze(this.#child)
     await work().finally(() => this.#child.kill('SIGCONT'))
@@ -63,12 +66,15 @@ export class RemoteProcess<Served extends Functions> {
     this.#child.kill('SIGKILL')
   }
 
-  #reply(id: number): Promise<unknown> {
+  #waitForReply(id: number): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      this.#waiting.set(id, ({ value, error }) => (error === undefined ? resolve(value) : reject(new Error(error))))
+      this.#pendingCalls.set(id, ({ value, error }) =>
+        error === undefined ? resolve(value) : reject(new Error(error)),
+      )
     }).finally(() => {
-      this.#waiting.delete(id)
-      if (this.#waiting.size > 0) return
+      this.#pendingCalls.delete(id)
+      if (this.#pendingCalls.size > 0) return
+
       // An idle program does not keep its parent alive.
       this.#child.channel?.unref()
       this.#child.unref()

@@ -270,10 +270,12 @@ describe('after a permanent error', () => {
     expect(await timeWait()).toMatchObject({ result: true })
   })
 
-  it('the wait ignores the permanent error of a retry that was sent before the freeze', async () => {
+  it('the wait ignores the permanent error of a retry that was sent before the wait began', async () => {
     const { clock, network, rows, timeWait } = setUp()
     network.beforeCall = denyPermission
     await rows.invalidate(1)
+
+    // The first retry is sent after 100 ms, and its error arrives only after the wait has begun.
     const response = new Gate()
     network.beforeCall = () => response.wait().then(denyPermission)
     await clock.advance(100)
