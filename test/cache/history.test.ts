@@ -122,7 +122,7 @@ it('in a Sentinel failover, stale reads end within 2 s after all processes reach
   await expectStaleReadsOnlyInWindow(context, { port: replica.port, windowStartMs })
 })
 
-it('if a lagging Cluster replica takes over, stale reads end within 2 s after all processes reach it', async (context) => {
+it('if a lagging Cluster replica takes over, stale reads end 2 s after all processes reach it', async (context) => {
   const cluster = await stopAfterTest(RedisCluster.start({ replicas: true }))
   // The node that will fail has entries, but their epoch is in the slot of `{meta}` on another node.
   const epochNode = await cluster.findSlotOwner(hashSlot('{meta}'))
