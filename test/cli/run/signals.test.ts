@@ -18,149 +18,185 @@ import {
 } from '../harness.js'
 import { lockStore } from '../store-lock.js'
 
-/** A shell with job control on a terminal of its own. */
-function terminal(at: Workspace): RunningProcess {
-  return startShellOnTerminal(at, 'bash --norc --noprofile -i', { ...at.env, PS1: 'prompt> ', TERM: 'dumb' })
+const CTRL_C = '\x03'
+const CTRL_Z = '\x1a'
+const HOLDFAST = `"${process.execPath}" "${CLI_PATH}"`
+const RUN_UNTIL_GO = 'touch started; while [ ! -e go ]; do sleep 0.05; done'
+
+/** Starts a shell with job control on its own terminal. */
+function startInteractiveShell(workspace: Workspace): RunningProcess {
+  const env = { ...workspace.env, PS1: 'prompt> ', TERM: 'dumb' }
+  return startShellOnTerminal(workspace, 'bash --norc --noprofile -i', env)
 }
 
-const holdfast = `"${process.execPath}" "${CLI_PATH}"`
+describe('signals to holdfast run', () => {
+  it('SIGTSTP suspends a waiting run, which gets the key after SIGCONT', async () => {
+    const workspace = createWorkspace()
+    await startHolder(workspace, 'k')
+    const waiter = workspace.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'true')
+    await waitForWaiter(workspace, 'k', 'second')
 
-describe('signals', () => {
-  it('SIGTSTP suspends a run that waits, and after SIGCONT it gets the key', async () => {
-    const at = createWorkspace()
-    await startHolder(at, 'k')
-    const waiting = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'true')
-    await waitForWaiter(at, 'k', 'second')
-    waiting.kill('SIGTSTP')
-    await waitUntil('it is stopped', () => at.processes().find(({ pid }) => pid === waiting.pid)?.state === 'T')
-    waiting.kill('SIGCONT')
-    releaseHolders(at)
-    expect((await waiting.exited).code).toBe(0)
+    waiter.kill('SIGTSTP')
+    await waitUntil(
+      'the waiter is suspended',
+      () => workspace.processes().find(({ pid }) => pid === waiter.pid)?.state === 'T',
+    )
+
+    waiter.kill('SIGCONT')
+    releaseHolders(workspace)
+    expect((await waiter.exited).code).toBe(0)
   })
 
   it.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH'] as const)(
-    '%s reaches every process of the group, and the exit code is that of the command',
+    "%s reaches the command and its child, and holdfast exits with the command's exit code",
     async (signal) => {
-      const at = createWorkspace()
-      // This is a Node program because a shell's background jobs ignore SIGINT and SIGQUIT.
+      const workspace = createWorkspace()
+      // The child is a Node program because a shell's background jobs ignore SIGINT and SIGQUIT.
       writeFileSync(
-        at.file('inner.mjs'),
+        workspace.file('inner.mjs'),
         `import { appendFileSync } from 'node:fs'
         process.on('${signal}', () => { appendFileSync('got', 'inner\\n'); process.exit() })
         setInterval(() => {}, 1e6)
         appendFileSync('ready', 'up\\n')`,
       )
       const trap = `trap 'echo outer >> got; wait; exit 5' ${signal.slice(3)}`
-      const outer = at.script(
+      const command = workspace.script(
         'outer.sh',
         `"${process.execPath}" inner.mjs & ${trap}; echo up >> ready; while :; do sleep 0.01; done`,
       )
-      const run = at.start('run', 'k', '--', ...outer)
-      await waitUntil('both are ready', () => at.lines('ready').length === 2)
+      const run = workspace.start('run', 'k', '--', ...command)
+      await waitUntil('both processes have signal handlers', () => workspace.lines('ready').length === 2)
+
       run.kill(signal)
+
       expect((await run.exited).code).toBe(5)
-      expect(at.lines('got').sort()).toEqual(['inner', 'outer'])
+      expect(workspace.lines('got').sort()).toEqual(['inner', 'outer'])
     },
   )
 
-  it('SIGTERM does not interrupt the release', async () => {
-    const at = createWorkspace()
-    const run = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.05; done')
-    await waitUntil('it runs', () => existsSync(at.file('started')))
-    const unlock = lockStore(at)
-    writeFileSync(at.file('go'), '')
-    await waitUntil('the command has ended', () => !at.processes().some(({ command }) => command.startsWith('sh')))
-    let sent = 0
-    await waitUntil('the signals are sent', () => {
+  it('SIGTERM after the command has exited does not interrupt the release of the lease', async () => {
+    const workspace = createWorkspace()
+    const run = workspace.start('run', 'k', '--', 'sh', '-c', RUN_UNTIL_GO)
+    await waitUntil('the command runs', () => existsSync(workspace.file('started')))
+
+    // The command exits while the store is locked, so the release is still pending when the signals arrive.
+    const unlock = lockStore(workspace)
+    writeFileSync(workspace.file('go'), '')
+    await waitUntil(
+      'the command has exited',
+      () => !workspace.processes().some(({ command }) => command.startsWith('sh')),
+    )
+    let signalCount = 0
+    await waitUntil('30 signals are sent, one for each poll', () => {
       run.kill('SIGTERM')
-      return ++sent === 30
+      return ++signalCount === 30
     })
     unlock()
+
     expect((await run.exited).code).toBe(0)
-    expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
+    expect((await workspace.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
   })
 
-  it('ends with 128 + n when a signal comes while it waits, and a claim that waited holds nothing', async () => {
-    const at = createWorkspace()
-    const first = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.05; done')
-    await waitUntil('the first runs', () => existsSync(at.file('started')))
-    const second = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'touch', 'ran')
-    await waitForWaiter(at, 'k', 'second')
-    second.kill('SIGINT')
-    expect((await second.exited).code).toBe(130)
-    releaseHolders(at)
-    expect((await first.exited).code).toBe(0)
-    expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
-    expect(existsSync(at.file('ran'))).toBe(false)
+  it('SIGINT makes a waiting run exit with 130, and the key is not granted to it later', async () => {
+    const workspace = createWorkspace()
+    const holder = workspace.start('run', 'k', '--', 'sh', '-c', RUN_UNTIL_GO)
+    await waitUntil("the holder's command runs", () => existsSync(workspace.file('started')))
+    const waiter = workspace.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'touch', 'ran')
+    await waitForWaiter(workspace, 'k', 'second')
+
+    waiter.kill('SIGINT')
+    expect((await waiter.exited).code).toBe(130) // 128 + the number of SIGINT
+
+    releaseHolders(workspace)
+    expect((await holder.exited).code).toBe(0)
+    expect((await workspace.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
+    expect(existsSync(workspace.file('ran'))).toBe(false)
   })
 })
 
-describe('on a terminal', () => {
-  it('Ctrl-C ends the command, and leaves no process behind', async () => {
-    const at = createWorkspace()
-    const shell = terminal(at)
+describe('holdfast run on a terminal', () => {
+  it("Ctrl-C runs the command's SIGINT handler, and leaves no process behind", async () => {
+    const workspace = createWorkspace()
+    const shell = startInteractiveShell(workspace)
     shell.write(
-      `${holdfast} run k -- sh -c 'trap "echo caught it; exit 9" INT; touch started; while :; do sleep 0.01; done'; echo code is $?\n`,
+      `${HOLDFAST} run k -- sh -c 'trap "echo caught it; exit 9" INT; touch started; while :; do sleep 0.01; done'; echo code is $?\n`,
     )
-    await waitUntil('it runs', () => existsSync(at.file('started')))
-    shell.write('\x03')
-    await waitUntil('the shell says how it ended', () => shell.stdout().includes('code is 9'))
+    await waitUntil('the command runs', () => existsSync(workspace.file('started')))
+
+    shell.write(CTRL_C)
+    await waitUntil('the shell prints exit code 9', () => shell.stdout().includes('code is 9'))
     expect(shell.stdout()).toContain('caught it')
+
     shell.write('exit\n')
     await shell.exited
-    await waitForNoProcess(at)
+    await waitForNoProcess(workspace)
   })
 
-  it('Ctrl-Z stops the command and holdfast but not the watchdog, and fg continues them', async () => {
-    const at = createWorkspace()
-    const shell = terminal(at)
+  it('Ctrl-Z suspends the command and holdfast but not the watchdog, and fg resumes them', async () => {
+    const workspace = createWorkspace()
+    const shell = startInteractiveShell(workspace)
     const script = 'trap "echo x > got" WINCH; while [ ! -e go ]; do echo x >> beats; sleep 0.01; done; exit 4'
-    shell.write(`${holdfast} run k -- sh -c '${script}'\n`)
-    await waitUntil('it runs', () => at.lines('beats').length > 0)
+    shell.write(`${HOLDFAST} run k -- sh -c '${script}'\n`)
+    await waitUntil('the command runs', () => workspace.lines('beats').length > 0)
     // The command starts before holdfast knows its group. A forwarded signal shows that holdfast can stop the group.
-    for (const { pid, command } of at.processes()) if (command.includes(CLI_PATH)) process.kill(pid, 'SIGWINCH')
-    await waitUntil('holdfast forwards signals', () => existsSync(at.file('got')))
-    shell.write('\x1a')
-    await waitUntil('the shell says that it is stopped', () => /Stopped/.test(shell.stdout()))
+    for (const { pid, command } of workspace.processes()) if (command.includes(CLI_PATH)) process.kill(pid, 'SIGWINCH')
+    await waitUntil('holdfast forwards signals', () => existsSync(workspace.file('got')))
+
+    shell.write(CTRL_Z)
+    await waitUntil('the shell reports a stopped job', () => /Stopped/.test(shell.stdout()))
     // A process stops only when it is next scheduled, which takes a while on a busy machine.
     await waitUntil('holdfast and the command are stopped, the watchdog is not', () => {
-      const all = at.processes()
-      const watchdog = all.find(({ command }) => command.includes('watchdog'))
-      const command = all.filter(({ pgid }) => pgid === all.find(({ ppid }) => ppid === watchdog?.pid)?.pid)
+      // holdfast is the watchdog's parent, and the command is its child. State T is stopped, and S is sleeping.
+      const processes = workspace.processes()
+      const watchdog = processes.find(({ command }) => command.includes('watchdog'))
+      const commandGroup = processes.filter(
+        ({ pgid }) => pgid === processes.find(({ ppid }) => ppid === watchdog?.pid)?.pid,
+      )
       // A shell stays in the state D if its child is stopped between vfork and exec.
-      const stopped = /^D*T[DT]*$/.test(command.map(({ state }) => state).join(''))
-      return stopped && watchdog?.state === 'S' && all.find(({ pid }) => pid === watchdog.ppid)?.state === 'T'
+      const isCommandStopped = /^D*T[DT]*$/.test(commandGroup.map(({ state }) => state).join(''))
+      return (
+        isCommandStopped && watchdog?.state === 'S' && processes.find(({ pid }) => pid === watchdog.ppid)?.state === 'T'
+      )
     })
-    const beats = at.lines('beats').length
+
+    const beatsBefore = workspace.lines('beats').length
     shell.write('fg\n')
-    await waitUntil('it goes on', () => at.lines('beats').length > beats)
-    releaseHolders(at)
+    await waitUntil('the command resumes', () => workspace.lines('beats').length > beatsBefore)
+
+    releaseHolders(workspace)
     shell.write('echo code is $?\n')
-    await waitUntil('the shell says how it ended', () => shell.stdout().includes('code is 4'))
+    await waitUntil('the shell prints exit code 4', () => shell.stdout().includes('code is 4'))
   })
 
-  it('a job that is stopped by Ctrl-Z past its ttl is ended, and fg says that the lease was lost', async () => {
-    const at = createWorkspace()
-    const shell = terminal(at)
+  it('a command that Ctrl-Z suspends past its TTL is killed, and after fg holdfast exits with 79', async () => {
+    const workspace = createWorkspace()
+    const shell = startInteractiveShell(workspace)
     const script = 'echo $$ > pid; while :; do echo x >> beats; sleep 0.05; done'
-    shell.write(`${holdfast} run k ${SHORT_TTL.join(' ')} -- sh -c '${script}'\n`)
-    await waitUntil('it runs', () => at.lines('beats').length > 0)
-    shell.write('\x1a')
-    await waitUntil('the shell says that it is stopped', () => /Stopped/.test(shell.stdout()))
-    expect((await at.holdfast('run', 'k', '--wait', '1m', '--', 'true')).code).toBe(0)
-    expect(isProcessAlive(Number(at.read('pid')))).toBe(false)
+    shell.write(`${HOLDFAST} run k ${SHORT_TTL.join(' ')} -- sh -c '${script}'\n`)
+    await waitUntil('the command runs', () => workspace.lines('beats').length > 0)
+
+    shell.write(CTRL_Z)
+    await waitUntil('the shell reports a stopped job', () => /Stopped/.test(shell.stdout()))
+
+    // A second run gets the key once the lease has expired.
+    expect((await workspace.holdfast('run', 'k', '--wait', '1m', '--', 'true')).code).toBe(0)
+    expect(isProcessAlive(Number(workspace.read('pid')))).toBe(false)
+
     shell.write('fg\necho code is $?\n')
-    await waitUntil('the shell says how it ended', () => shell.stdout().includes('code is 79'))
+    await waitUntil('the shell prints exit code 79', () => shell.stdout().includes('code is 79'))
   })
 
-  it('the command reads from the terminal and writes to it', async () => {
-    const at = createWorkspace()
-    const shell = terminal(at)
+  it('the command can read from the terminal and write to it', async () => {
+    const workspace = createWorkspace()
+    const shell = startInteractiveShell(workspace)
+
     shell.write(
-      `${holdfast} run k -- sh -c 'test -t 0 && test -t 1 && echo is a terminal; read -r line; echo "read <$line>"'\n`,
+      `${HOLDFAST} run k -- sh -c 'test -t 0 && test -t 1 && echo is a terminal; read -r line; echo "read <$line>"'\n`,
     )
-    await waitUntil('it runs', () => shell.stdout().includes('\nis a terminal'))
+    // The line break tells the command's output from the terminal's echo of the line above.
+    await waitUntil('the command has found a terminal', () => shell.stdout().includes('\nis a terminal'))
+
     shell.write('some words\n')
-    await waitUntil('it has read', () => shell.stdout().includes('read <some words>'))
+    await waitUntil('the command has read the input', () => shell.stdout().includes('read <some words>'))
   })
 })

@@ -5,13 +5,14 @@ import { describe, expect, it } from 'vitest'
 import { createWorkspace, preload, releaseHolders, startHolder, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-const inWatchdog = (at: Workspace, code: string) =>
-  preload(at, `if (process.argv[1].endsWith('watchdog.js')) { ${code} }`)
+/** Makes the watchdog, the process that starts the command, run `code` before its own program. */
+const injectIntoWatchdog = (workspace: Workspace, code: string) =>
+  preload(workspace, `if (process.argv[1].endsWith('watchdog.js')) { ${code} }`)
 
-describe('at the start', () => {
+describe('starting the command', () => {
   it.each([
-    ['exits at once', 'process.exit(1)', 70, /the watchdog process did not start/],
-    ['has another clock', 'Date.now = () => 0', 70, /the clocks of holdfast and its watchdog do not agree/],
+    ['exits immediately', 'process.exit(1)', 70, /the watchdog process did not start/],
+    ['sees a different clock', 'Date.now = () => 0', 70, /the clocks of holdfast and its watchdog do not agree/],
     ['dies when it gets the command', "process.on('message', () => process.exit(1))", 70, /died before it started/],
     [
       'gets the command after the deadline',
@@ -19,22 +20,31 @@ describe('at the start', () => {
       79,
       /the lease on "k" was lost before COMMAND could start/,
     ],
-  ])('if the watchdog %s, the command is not run and the key is freed', async (_, fault, code, message) => {
-    const at = createWorkspace()
-    inWatchdog(at, fault)
-    const result = await at.holdfast('run', 'k', '--', 'touch', 'ran')
-    expect(result).toMatchObject({ code, stderr: expect.stringMatching(message) })
-    expect(existsSync(at.file('ran'))).toBe(false)
-    expect((await runCliInProcess(at, 'ls', '--json')).stdout.trim()).toBe('[]')
+  ])('if the watchdog %s, the command is not run and the key is released', async (_, fault, exitCode, message) => {
+    const workspace = createWorkspace()
+    injectIntoWatchdog(workspace, fault)
+
+    const result = await workspace.holdfast('run', 'k', '--', 'touch', 'ran')
+
+    expect(result).toMatchObject({ code: exitCode, stderr: expect.stringMatching(message) })
+    expect(existsSync(workspace.file('ran'))).toBe(false)
+    expect((await runCliInProcess(workspace, 'ls', '--json')).stdout.trim()).toBe('[]')
   })
 
-  it('a signal that arrives while the command starts is passed on to it', async () => {
-    const at = createWorkspace()
-    inWatchdog(at, "process.on('message', ({ is }) => is === 'start' && process.kill(process.ppid, 'SIGTERM'))")
-    expect((await at.holdfast('run', 'k', '--', 'sleep', '600')).code).toBe(143)
+  it('a signal that arrives while the command starts is forwarded to it', async () => {
+    const workspace = createWorkspace()
+    // The watchdog signals holdfast, its parent, just before it starts the command.
+    injectIntoWatchdog(
+      workspace,
+      "process.on('message', ({ is }) => is === 'start' && process.kill(process.ppid, 'SIGTERM'))",
+    )
+
+    const { code } = await workspace.holdfast('run', 'k', '--', 'sleep', '600')
+
+    expect(code).toBe(143) // 128 + the number of SIGTERM
   })
 
-  it('a path that leads through a file exits with 126', async () => {
+  it('run exits with 126 if the path of the command uses a file as a directory', async () => {
     expect(await createWorkspace().holdfast('run', 'k', '--', './leases.db/job')).toMatchObject({
       code: 126,
       stderr: expect.stringMatching(
@@ -44,26 +54,31 @@ describe('at the start', () => {
   })
 })
 
-describe('at the end', () => {
-  it('a lease that was freed by force since its last renewal exits with 79, though the command succeeded', async () => {
-    const at = createWorkspace()
-    const run = await startHolder(at, 'k', '--ttl', '1h')
-    expect((await at.holdfast('revoke', 'k', '--force')).code).toBe(0)
-    releaseHolders(at)
+describe('releasing the lease', () => {
+  it('after a force release since the last renewal, run exits with 79 even if the command succeeds', async () => {
+    const workspace = createWorkspace()
+    // With this TTL no renewal is due, so only the release can discover the loss.
+    const run = await startHolder(workspace, 'k', '--ttl', '1h')
+
+    expect((await workspace.holdfast('revoke', 'k', '--force')).code).toBe(0)
+    releaseHolders(workspace)
+
     expect(await run.exited).toMatchObject({
       code: 79,
       stderr: expect.stringContaining('the lease on "k" expired or was revoked before COMMAND exited'),
     })
   })
 
-  it("a release that the store refuses is reported, and the exit code stays the command's", async () => {
-    const at = createWorkspace()
-    const run = await startHolder(at, 'k')
-    const db = new DatabaseSync(at.file('leases.db'))
+  it("if the store rejects the release, run reports it and keeps the command's exit code", async () => {
+    const workspace = createWorkspace()
+    const run = await startHolder(workspace, 'k')
+    const db = new DatabaseSync(workspace.file('leases.db'))
     db.exec(`PRAGMA busy_timeout = 30000;
       CREATE TRIGGER refuse BEFORE UPDATE ON holdfast_lease BEGIN SELECT RAISE(ABORT, 'no writes today'); END`)
     db.close()
-    releaseHolders(at)
+
+    releaseHolders(workspace)
+
     expect(await run.exited).toMatchObject({
       code: 0,
       stderr: expect.stringMatching(/could not release the lease \(.*\); it will expire/),

@@ -1,4 +1,5 @@
-// Tests the watchdog and process groups directly, for timings that a test of `holdfast run` cannot arrange.
+// Tests the watchdog and process groups directly, for timings that a test of `holdfast run` cannot arrange. The
+// watchdog is the process that starts the command and stops it at the lease's deadline, and a `Guard` controls it.
 import { execFileSync, spawn } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
@@ -12,50 +13,66 @@ import { createWorkspace, isProcessAlive } from '../harness.js'
 
 Object.assign(process.env, fastStartEnv())
 
-// A watchdog that is late by more than the grace period sends SIGKILL instead of SIGTERM.
-const guard = () => Guard.start({ key: 'k', graceMs: 20_000, files: [], onExited: () => {} })
+// The grace period is long, because a watchdog that is late by more than that sends SIGKILL instead of SIGTERM.
+const startGuard = () => Guard.start({ key: 'k', graceMs: 20_000, files: [], onExited: () => {} })
 
 describe('the watchdog', () => {
-  it.each<[string, (at: Instant) => Instant]>([
-    ['both clocks', (at) => addMs(at, -1)],
-    ['the monotonic clock', (at) => ({ ...addMs(at, 60_000), monoMs: at.monoMs - 1 })],
-    ['the wall clock', (at) => ({ ...addMs(at, 60_000), wallMs: at.wallMs - 1 })],
-  ])('does not start a command whose deadline has passed by %s', async (_, deadline) => {
-    const at = createWorkspace()
-    const command = { file: 'touch', args: [at.file('ran')], env: {}, files: [] }
-    expect(await (await guard()).run(command, deadline(now()))).toMatchObject({ is: 'not started', why: 'late' })
-    expect(existsSync(at.file('ran'))).toBe(false)
+  it.each<[string, (start: Instant) => Instant]>([
+    ['both clocks', (start) => addMs(start, -1)],
+    ['the monotonic clock', (start) => ({ ...addMs(start, 60_000), monoMs: start.monoMs - 1 })],
+    ['the wall clock', (start) => ({ ...addMs(start, 60_000), wallMs: start.wallMs - 1 })],
+  ])('does not start a command whose deadline has passed on %s', async (_, makeDeadline) => {
+    const workspace = createWorkspace()
+    const command = { file: 'touch', args: [workspace.file('ran')], env: {}, files: [] }
+    const guard = await startGuard()
+
+    const result = await guard.run(command, makeDeadline(now()))
+
+    expect(result).toMatchObject({ is: 'not started', why: 'late' })
+    expect(existsSync(workspace.file('ran'))).toBe(false)
   })
 
-  it.concurrent.for<[string, (at: Instant) => Instant]>([
-    ['the monotonic clock', (at) => ({ monoMs: at.monoMs + 500, wallMs: at.wallMs + 600_000 })],
-    ['the wall clock', (at) => ({ monoMs: at.monoMs + 600_000, wallMs: at.wallMs + 500 })],
-  ])('ends the command at its deadline by %s', async ([, deadline], { expect, onTestFinished }) => {
-    const { env } = createWorkspace(onTestFinished)
-    const command = { file: 'sleep', args: ['600'], env: { ...env } as Record<string, string>, files: [] }
-    const started = await waitUntil('a watchdog gets the command before its deadline', async () => {
-      const attempt = await (await guard()).run(command, deadline(now()))
-      return attempt.is === 'started' && attempt
-    })
-    expect(await started.gone).toMatchObject({ signal: 'SIGTERM', endedBy: 'deadline' })
-  })
+  it.concurrent.for<[string, (start: Instant) => Instant]>([
+    ['the monotonic clock', (start) => ({ monoMs: start.monoMs + 500, wallMs: start.wallMs + 600_000 })],
+    ['the wall clock', (start) => ({ monoMs: start.monoMs + 600_000, wallMs: start.wallMs + 500 })],
+  ])(
+    'terminates the command when only %s reaches the deadline',
+    async ([, makeDeadline], { expect, onTestFinished }) => {
+      const { env } = createWorkspace(onTestFinished)
+      const command = { file: 'sleep', args: ['600'], env: { ...env } as Record<string, string>, files: [] }
 
-  it.concurrent('uses the latest deadline, and exits with its command', async ({ expect, onTestFinished }) => {
-    const at = createWorkspace(onTestFinished)
-    const watch = await guard()
+      // On a busy machine, the 500 ms can pass before the command starts, so this retries with a new watchdog.
+      const started = await waitUntil('a watchdog gets the command before its deadline', async () => {
+        const guard = await startGuard()
+        const attempt = await guard.run(command, makeDeadline(now()))
+        return attempt.is === 'started' && attempt
+      })
+
+      expect(await started.gone).toMatchObject({ signal: 'SIGTERM', endedBy: 'deadline' })
+    },
+  )
+
+  it.concurrent('lets the command outlive its first deadline after a renewal, and reports its exit code', async ({
+    expect,
+    onTestFinished,
+  }) => {
+    const workspace = createWorkspace(onTestFinished)
+    const guard = await startGuard()
     const command = {
       file: 'sh',
-      args: ['-c', 'while [ ! -e go ]; do sleep 0.05; done; exit 6'].map((arg) => arg.replace('go', at.file('go'))),
-      env: { ...at.env } as Record<string, string>,
+      args: ['-c', `while [ ! -e ${workspace.file('go')} ]; do sleep 0.05; done; exit 6`],
+      env: { ...workspace.env } as Record<string, string>,
       files: [],
     }
-    const first = addMs(now(), 4_000)
-    const started = await watch.run(command, first)
-    if (started.is !== 'started') throw new Error('it did not start')
-    watch.renewed(addMs(now(), 60_000))
-    await waitUntil('the first deadline has passed', () => msUntil(first, now()) < -500)
+    const firstDeadline = addMs(now(), 4_000)
+    const started = await guard.run(command, firstDeadline)
+    if (started.is !== 'started') throw new Error('the command did not start')
+
+    guard.renewed(addMs(now(), 60_000))
+    await waitUntil('the first deadline has passed', () => msUntil(firstDeadline, now()) < -500)
     expect(isProcessAlive(started.pgid)).toBe(true)
-    await at.spawn('touch', ['go']).exited
+
+    await workspace.spawn('touch', ['go']).exited
     expect(await started.gone).toMatchObject({ code: 6, signal: null, endedBy: null })
   })
 
@@ -66,51 +83,63 @@ describe('the watchdog', () => {
       env: { ...createWorkspace().env } as Record<string, string>,
       files: [],
     }
-    const started = await (await guard()).run(command, addMs(now(), 60_000))
-    if (started.is !== 'started') throw new Error('it did not start')
-    const watchdog = Number(execFileSync('ps', ['-o', 'ppid=', '-p', `${started.pgid}`]))
+    const guard = await startGuard()
+    const started = await guard.run(command, addMs(now(), 60_000))
+    if (started.is !== 'started') throw new Error('the command did not start')
+    const watchdogPid = Number(execFileSync('ps', ['-o', 'ppid=', '-p', `${started.pgid}`]))
+
+    /** Blocks the event loop until the process can be reaped, which is only when its last thread has ended. */
     const blockUntilDead = (pid: number) => {
-      // A process can be reaped only when its last thread has ended.
-      const limit = addMs(now(), 10_000)
-      while (isProcessAlive(pid) || readThreadStates(pid).length > 1) expect(msUntil(limit, now())).toBeGreaterThan(0)
+      const deadline = addMs(now(), 10_000)
+      while (isProcessAlive(pid) || readThreadStates(pid).length > 1)
+        expect(msUntil(deadline, now()), 'time left for the process to exit').toBeGreaterThan(0)
     }
+
+    // A second child process forces the order:
+    // 1. `echo` exits while the event loop is blocked, so one poll finds both its output and its SIGCHLD.
+    // 2. The handler of the output ends the command, and blocks until the watchdog has sent its message and exited.
+    // 3. Node handles the signal last, and reaps both children before another poll can read the message.
     await new Promise((resolve) => setImmediate(resolve)) // leaves the current poll
-    // One poll finds the output and the SIGCHLD of `echo`. Node handles the signal last, and reaps both children.
-    const other = spawn('echo')
-    other.stdout.once('data', () => {
+    const echo = spawn('echo')
+    echo.stdout.once('data', () => {
       signalGroup(started.pgid, 'SIGINT')
-      blockUntilDead(watchdog)
+      blockUntilDead(watchdogPid)
     })
-    blockUntilDead(other.pid ?? 0)
+    blockUntilDead(echo.pid ?? 0)
+
     expect(await started.gone).toMatchObject({ signal: 'SIGINT', endedBy: null })
   })
 })
 
-describe('a process group', () => {
-  it('counts as ended when only a zombie is left', async () => {
+describe('isGroupGone', () => {
+  it('is true when only a zombie is left in the process group', async () => {
     // With job control the job has its own group. The shell then becomes `sleep`, which reaps no children.
     const shell = spawn('bash', ['-c', 'set -m; sleep 600 & echo $!; exec sleep 600'], {
       stdio: ['ignore', 'pipe', 'ignore'],
     })
     try {
-      let text = ''
+      let output = ''
       shell.stdout.on('data', (data: Buffer) => {
-        text += data
+        output += data
       })
-      const pgid = await waitUntil('it tells the group', () => (text.includes('\n') ? Number(text) : undefined))
-      await waitUntil('the shell is gone', () =>
+      const pgid = await waitUntil("the shell prints the job's pid", () =>
+        output.includes('\n') ? Number(output) : undefined,
+      )
+      await waitUntil('the shell has become sleep', () =>
         execFileSync('ps', ['-o', 'comm=', '-p', `${shell.pid}`]).includes('sleep'),
       )
+
       process.kill(pgid, 'SIGKILL')
-      await waitUntil('the job has ended', () => !isProcessAlive(pgid))
-      expect(signalGroup(pgid, 0)).toBe(true)
+      await waitUntil('the job has exited', () => !isProcessAlive(pgid))
+
+      expect(signalGroup(pgid, 0)).toBe(true) // for `kill`, the group still exists
       expect(isGroupGone(pgid)).toBe(true)
     } finally {
       shell.kill('SIGKILL')
     }
   })
 
-  it('that runs is not gone, nor one that is stopped', async () => {
+  it('is false for a running or stopped process group, and true once it is killed', async () => {
     const child = spawn('sleep', ['600'], { detached: true, stdio: 'ignore' })
     const pgid = child.pid ?? 0
     try {
@@ -120,17 +149,19 @@ describe('a process group', () => {
     } finally {
       signalGroup(pgid, 'SIGKILL')
     }
-    await waitUntil('it is gone', () => isGroupGone(pgid))
-    await waitUntil('it is reaped', () => child.signalCode !== null)
+
+    await waitUntil('the group is gone', () => isGroupGone(pgid))
+    await waitUntil('the child is reaped', () => child.signalCode !== null)
     expect(signalGroup(pgid, 'SIGTERM')).toBe(false)
   })
 })
 
-describe('an instant', () => {
-  it('is reached when either clock says so', () => {
-    const at = { monoMs: 1_000, wallMs: 5_000 }
-    expect(msUntil(addMs(at, 100), { monoMs: 1_050, wallMs: 5_000 })).toBe(50)
-    expect(msUntil(addMs(at, 100), { monoMs: 1_000, wallMs: 5_200 })).toBe(-100)
-    expect(minInstant(at, { monoMs: 900, wallMs: 6_000 })).toEqual({ monoMs: 900, wallMs: 5_000 })
+describe('an Instant', () => {
+  it('is reached as soon as either the monotonic or the wall clock reaches it', () => {
+    const start = { monoMs: 1_000, wallMs: 5_000 }
+
+    expect(msUntil(addMs(start, 100), { monoMs: 1_050, wallMs: 5_000 })).toBe(50)
+    expect(msUntil(addMs(start, 100), { monoMs: 1_000, wallMs: 5_200 })).toBe(-100)
+    expect(minInstant(start, { monoMs: 900, wallMs: 6_000 })).toEqual({ monoMs: 900, wallMs: 5_000 })
   })
 })

@@ -1,4 +1,5 @@
-// The command line on a real API server: by a kubeconfig and by the mount of a pod.
+// The CLI on a real Kubernetes API server. It connects either with a kubeconfig, or with the service account that is
+// mounted into a pod.
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { delimiter } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -14,25 +15,26 @@ import { expectReadsChangeNothing } from '../commands/read-only-commands.js'
 import { createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-const CLIENTS = fileURLToPath(new URL('../../clients/node_modules', import.meta.url))
+const CLIENT_MODULES = fileURLToPath(new URL('../../clients/node_modules', import.meta.url))
 
 let server: KubernetesServer
-let jobs: KubernetesNamespace
-let pod: MountedServiceAccount
+let jobsNamespace: KubernetesNamespace
+let serviceAccount: MountedServiceAccount
 beforeAll(async () => {
   server = await KubernetesServer.start()
-  jobs = await server.namespace('jobs')
-  pod = mountServiceAccount(server, jobs)
+  jobsNamespace = await server.namespace('jobs')
+  serviceAccount = mountServiceAccount(server, jobsNamespace)
 })
 afterAll(async () => {
-  pod?.remove()
+  serviceAccount?.remove()
   await server?.stop()
 })
 
-/** A project in which the client is installed, and a kubeconfig. */
-function byKubeconfig(token = jobs.token): Workspace {
-  const at = createWorkspace()
-  symlinkSync(CLIENTS, at.file('node_modules'))
+/** Creates a project with @kubernetes/client-node, and a kubeconfig with the contexts "here" (current) and "other". */
+function createKubeconfigWorkspace(token = jobsNamespace.token): Workspace {
+  const workspace = createWorkspace()
+  symlinkSync(CLIENT_MODULES, workspace.file('node_modules'))
+
   const config = {
     apiVersion: 'v1',
     kind: 'Config',
@@ -44,156 +46,184 @@ function byKubeconfig(token = jobs.token): Workspace {
     ],
     'current-context': 'here',
   }
-  writeFileSync(at.file('kubeconfig'), JSON.stringify(config))
-  at.env.KUBECONFIG = at.file('kubeconfig')
-  at.env.HOLDFAST_STORE = 'kubernetes:'
-  return at
+  writeFileSync(workspace.file('kubeconfig'), JSON.stringify(config))
+
+  workspace.env.KUBECONFIG = workspace.file('kubeconfig')
+  workspace.env.HOLDFAST_STORE = 'kubernetes:'
+  return workspace
 }
 
-function inPod({ folder } = pod, namespace = 'jobs'): Workspace {
-  const at = createWorkspace()
-  Object.assign(at.env, {
+/** Creates a workspace with the environment of a pod. */
+function createPodWorkspace({ folder } = serviceAccount, namespace = 'jobs'): Workspace {
+  const workspace = createWorkspace()
+  Object.assign(workspace.env, {
     KUBERNETES_SERVICE_HOST: '127.0.0.1',
     KUBERNETES_SERVICE_PORT: String(server.port),
     HOLDFAST_KUBERNETES_MOUNT: folder,
     HOLDFAST_STORE: `kubernetes:${namespace}`,
   })
-  return at
+  return workspace
 }
 
 describe.each([
-  ['by a kubeconfig', byKubeconfig],
-  ['in a pod', inPod],
-])('kubernetes: %s', (way, here) => {
-  it('runs a command under a lease, shows, lists, watches and revokes it', async () => {
-    const at = here()
-    const key = way.replaceAll(' ', '-')
-    const held = at.start('run', key, '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
-    await waitUntil('it holds', () => held.stdout() !== '')
-    expect((await jobs.readLease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 600 })
-    const shown = await runCliInProcess(at, 'show', key, '--json')
-    expect(JSON.parse(shown.stdout)).toMatchObject({ key, state: 'held', token: Number(held.stdout()) })
-    expect((await runCliInProcess(at, 'ls')).stdout).toContain(key)
-    const watching = at.start('watch', key)
-    await waitUntil('it watches', () => watching.stdout().includes('held by'))
-    expect((await runCliInProcess(at, 'revoke', key)).code).toBe(0)
-    await waitUntil('watch shows the change', () => watching.stdout().includes('revoked'))
-    expect((await runCliInProcess(at, 'revoke', key, '--force')).code).toBe(0)
-    held.endInput()
-    expect((await held.exited).code).toBe(79)
-    watching.kill('SIGINT')
-    expect((await watching.exited).code).toBe(0)
+  ['with a kubeconfig', createKubeconfigWorkspace],
+  ['in a pod', createPodWorkspace],
+])('the CLI on Kubernetes, %s', (connectionName, setUp) => {
+  it('run holds a Lease object that show, ls and watch report, and exits with 79 after it is revoked', async () => {
+    const workspace = setUp()
+    const key = connectionName.replaceAll(' ', '-')
+
+    // The command prints its token, and then runs until its input ends.
+    const holder = workspace.start('run', key, '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
+    await waitUntil('the command runs', () => holder.stdout() !== '')
+    expect((await jobsNamespace.readLease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 600 })
+
+    const show = await runCliInProcess(workspace, 'show', key, '--json')
+    expect(JSON.parse(show.stdout)).toMatchObject({ key, state: 'held', token: Number(holder.stdout()) })
+    expect((await runCliInProcess(workspace, 'ls')).stdout).toContain(key)
+    const watcher = workspace.start('watch', key)
+    await waitUntil('watch shows the holder', () => watcher.stdout().includes('held by'))
+
+    expect((await runCliInProcess(workspace, 'revoke', key)).code).toBe(0)
+    await waitUntil('watch shows the revocation', () => watcher.stdout().includes('revoked'))
+    expect((await runCliInProcess(workspace, 'revoke', key, '--force')).code).toBe(0)
+    holder.endInput()
+    expect((await holder.exited).code).toBe(79)
+
+    watcher.kill('SIGINT')
+    expect((await watcher.exited).code).toBe(0)
   })
 
-  // Each of the demo's four processes would load the large client for a kubeconfig.
-  it.runIf(here === inPod || SOAK)('runs the demo, without a fence', async () => {
-    const { code, stdout } = await here().holdfast('demo', '--json', '--store')
+  // With a kubeconfig, each of the demo's four processes loads the large client, so that case runs only in the soak.
+  it.runIf(setUp === createPodWorkspace || SOAK)('demo shows the stale write, and skips the fenced one', async () => {
+    const { code, stdout } = await setUp().holdfast('demo', '--json', '--store')
+
     expect(code).toBe(0)
     const steps: { register?: string }[] = stdout
       .trim()
       .split('\n')
       .map((line) => JSON.parse(line))
-    const stepsOn = (name: string) => steps.filter(({ register }) => register === name)
-    expect(stepsOn('plain')).toMatchObject([
+    const stepsForRegister = (name: string) => steps.filter(({ register }) => register === name)
+    expect(stepsForRegister('plain')).toMatchObject([
       { who: 'b', did: 'wrote' },
       { who: 'a', did: 'wrote' },
     ])
-    expect(stepsOn('fenced')).toMatchObject([{ who: 'demo', did: 'skipped' }])
+    expect(stepsForRegister('fenced')).toMatchObject([{ who: 'demo', did: 'skipped' }])
   })
 
-  it('doctor says which permissions the account has', async () => {
+  it("doctor reports the server's version and the account's permissions", async () => {
     const { gitVersion } = await server.ask<{ gitVersion: string }>('GET', '/version')
-    const { code, stdout } = await runCliInProcess(here(), 'doctor')
+
+    const { code, stdout } = await runCliInProcess(setUp(), 'doctor')
+
     expect(code).toBe(0)
-    for (const what of [
-      `Kubernetes ${gitVersion}`,
-      /right to create leases +yes/,
-      /right to watch leases +yes/,
-      /not compared/,
-    ])
-      expect(stdout).toMatch(what)
+    expect(stdout).toMatch(`Kubernetes ${gitVersion}`)
+    expect(stdout).toMatch(/right to create leases +yes/)
+    expect(stdout).toMatch(/right to watch leases +yes/)
+    expect(stdout).toMatch(/not compared/)
   })
 })
 
-describe('kubernetes:', () => {
-  it('ls, show, watch, doctor, and revoke of an unknown key, change nothing', async ({ onTestFinished }) => {
-    const empty = await server.namespace('empty')
-    const mounted = mountServiceAccount(server, empty)
-    onTestFinished(() => mounted.remove())
-    await expectReadsChangeNothing(inPod(mounted, 'empty'), () => empty.listLeases())
+describe('the CLI on Kubernetes', () => {
+  it('ls, show, watch, doctor, and revoke of an unknown key, change no Lease object', async ({ onTestFinished }) => {
+    const emptyNamespace = await server.namespace('empty')
+    const account = mountServiceAccount(server, emptyNamespace)
+    onTestFinished(() => account.remove())
+
+    await expectReadsChangeNothing(createPodWorkspace(account, 'empty'), () => emptyNamespace.listLeases())
   })
 
-  it('run and doctor do not print a rejected token, also with HOLDFAST_DEBUG', async ({ onTestFinished }) => {
-    const mounted = mountServiceAccount(server, jobs)
-    onTestFinished(() => mounted.remove())
-    mounted.write('token', 'tulip4711')
-    const at = inPod(mounted)
-    at.env.HOLDFAST_DEBUG = '1'
+  it('run and doctor do not print a rejected token, even with HOLDFAST_DEBUG', async ({ onTestFinished }) => {
+    const account = mountServiceAccount(server, jobsNamespace)
+    onTestFinished(() => account.remove())
+    account.write('token', 'tulip4711')
+    const workspace = createPodWorkspace(account)
+    workspace.env.HOLDFAST_DEBUG = '1'
+
     for (const args of [['run', 'k', '--wait', '0s', '--', 'true'], ['doctor']]) {
-      const { code, stdout, stderr } = await at.holdfast(...args)
+      const { code, stdout, stderr } = await workspace.holdfast(...args)
+
       expect(code).not.toBe(0)
       expect(stdout + stderr).toMatch(/rejected the credentials|authentication failed/)
       expect(stdout + stderr).not.toContain('tulip4711')
     }
   })
 
-  it('doctor names each missing permission and the Role, or reports it as unknown', async () => {
-    const some = await jobs.createAccount(['get', 'update', 'list'])
-    const { code, stdout } = await runCliInProcess(byKubeconfig(some.token), 'doctor')
+  it('doctor names each missing permission and the Role that grants it, or reports it as unknown', async () => {
+    const limitedAccount = await jobsNamespace.createAccount(['get', 'update', 'list'])
+
+    const { code, stdout } = await runCliInProcess(createKubeconfigWorkspace(limitedAccount.token), 'doctor')
+
     expect(code).toBe(78)
     expect(stdout).toMatch(/right to create leases +no/)
     expect(stdout).toMatch(/right to watch leases +no/)
     expect(stdout).toMatch(/problem: right to create leases: .*kubectl create role holdfast -n jobs --verb=get,create,/)
-    // Without a token the client is anonymous, and may not ask for its permissions.
-    const unknown = await runCliInProcess(byKubeconfig(''), 'doctor')
-    expect(unknown.stdout).toMatch(/right to get leases +unknown: this account cannot query its permissions/)
+
+    // Without a token the client is anonymous, and may not query its permissions.
+    const anonymous = await runCliInProcess(createKubeconfigWorkspace(''), 'doctor')
+    expect(anonymous.stdout).toMatch(/right to get leases +unknown: this account cannot query its permissions/)
   })
 
-  it('the error for a missing permission names the Role that is needed', async () => {
-    const reader = await jobs.createAccount(['get'])
-    const { code, stderr } = await byKubeconfig(reader.token).holdfast('run', 'a', '--wait', '0s', '--', 'true')
+  it('run without the permission to create leases exits with 69, and names the Role that is needed', async () => {
+    const readOnlyAccount = await jobsNamespace.createAccount(['get'])
+    const workspace = createKubeconfigWorkspace(readOnlyAccount.token)
+
+    const { code, stderr } = await workspace.holdfast('run', 'a', '--wait', '0s', '--', 'true')
+
     expect(code).toBe(69)
     expect(stderr).toMatch(/the permission to create leases is missing/)
     expect(stderr).toMatch(/verbs: \[get, create, update, list, watch\]/)
   })
 
-  it('the URL selects a context and a kubeconfig, and missing ones are reported', async () => {
-    const at = byKubeconfig()
-    const file = encodeURIComponent(at.file('kubeconfig'))
-    const other = await runCliInProcess(at, 'doctor', '--store', `kubernetes:?context=other&kubeconfig=${file}`)
-    expect(other.stdout).toContain(`kubernetes:default (${server.url})`)
-    const none = await runCliInProcess(at, 'ls', '--store', 'kubernetes:?context=nothing')
-    expect([none.code, none.stderr]).toEqual([
-      64,
-      expect.stringMatching(/no context "nothing"; it has "here", "other"/),
-    ])
-    const missing = await runCliInProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=%2Fnowhere')
-    expect([missing.code, missing.stderr]).toEqual([64, expect.stringMatching(/the kubeconfig cannot be read: ENOENT/)])
+  it('the URL can select a context and a kubeconfig, and the CLI exits with 64 if either is missing', async () => {
+    const workspace = createKubeconfigWorkspace()
+    const file = encodeURIComponent(workspace.file('kubeconfig'))
+
+    // The context "other" has no namespace, so the CLI uses "default".
+    const selected = await runCliInProcess(
+      workspace,
+      'doctor',
+      '--store',
+      `kubernetes:?context=other&kubeconfig=${file}`,
+    )
+    expect(selected.stdout).toContain(`kubernetes:default (${server.url})`)
+
+    const missingContext = await runCliInProcess(workspace, 'ls', '--store', 'kubernetes:?context=nothing')
+    expect(missingContext.code).toBe(64)
+    expect(missingContext.stderr).toMatch(/no context "nothing"; it has "here", "other"/)
+
+    const missingFile = await runCliInProcess(workspace, 'ls', '--store', 'kubernetes:?kubeconfig=%2Fnowhere')
+    expect(missingFile.code).toBe(64)
+    expect(missingFile.stderr).toMatch(/the kubeconfig cannot be read: ENOENT/)
   })
 
-  it('a kubeconfig without a cluster is refused, with the ways to name another', async () => {
-    const at = byKubeconfig()
-    writeFileSync(at.file('kubeconfig'), JSON.stringify({ apiVersion: 'v1', kind: 'Config', clusters: [] }))
-    const { code, stderr } = await runCliInProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
-    expect([code, stderr]).toEqual([
-      64,
-      expect.stringContaining('the kubeconfig has no current cluster: add ?kubeconfig='),
-    ])
+  it('a kubeconfig without a cluster is rejected, and the error says how to select another', async () => {
+    const workspace = createKubeconfigWorkspace()
+    writeFileSync(workspace.file('kubeconfig'), JSON.stringify({ apiVersion: 'v1', kind: 'Config', clusters: [] }))
+
+    const { code, stderr } = await runCliInProcess(workspace, 'ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
+
+    expect(code).toBe(64)
+    expect(stderr).toContain('the kubeconfig has no current cluster: add ?kubeconfig=')
   })
 
-  it('without the client it says what to install', async () => {
-    const at = createWorkspace()
-    const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:jobs')
+  it('outside a pod and without @kubernetes/client-node, ls says what to install', async () => {
+    const workspace = createWorkspace()
+
+    const { code, stderr } = await workspace.holdfast('ls', '--store', 'kubernetes:jobs')
+
     expect(code).toBe(69)
     expect(stderr).toMatch(
       /needs the package @kubernetes\/client-node, which is not installed: run npm install @kubernetes\/client-node@1\.4 /,
     )
   })
 
-  it('an unreachable server is reported in one line', async () => {
-    const at = inPod()
-    at.env.KUBERNETES_SERVICE_PORT = String(await freePort())
-    const { code, stderr } = await runCliInProcess(at, 'ls')
+  it('an unreachable API server is reported in one line, with exit code 69', async () => {
+    const workspace = createPodWorkspace()
+    workspace.env.KUBERNETES_SERVICE_PORT = String(await freePort())
+
+    const { code, stderr } = await runCliInProcess(workspace, 'ls')
+
     expect(code).toBe(69)
     expect(stderr).toMatch(/^holdfast: cannot reach kubernetes:jobs \(the cluster of this pod\): .*ECONNREFUSED.*\n$/)
   })
@@ -202,56 +232,61 @@ describe('kubernetes:', () => {
     ['kubernetes:', { namespace: undefined }],
     ['kubernetes:jobs', { namespace: 'jobs' }],
     ['kubernetes:jobs?context=a%20b', { namespace: 'jobs', context: 'a b' }],
-  ])('%s', (url, read) => {
-    expect(parseKubernetesUrl(url)).toMatchObject(read)
+  ])('the URL %s is parsed as %o', (url, expected) => {
+    expect(parseKubernetesUrl(url)).toMatchObject(expected)
   })
 })
 
-it('a kubeconfig that is not valid YAML is refused without its token', async () => {
-  const at = byKubeconfig()
-  writeFileSync(at.file('kubeconfig'), 'user:\n  token: tulip\n broken: [')
-  const { code, stderr } = await runCliInProcess(at, 'ls')
-  expect({ code, stderr }).toEqual({ code: 64, stderr: expect.stringContaining('the kubeconfig cannot be read') })
+it('a kubeconfig that is not valid YAML is rejected, and its token is not printed', async () => {
+  const workspace = createKubeconfigWorkspace()
+  writeFileSync(workspace.file('kubeconfig'), 'user:\n  token: tulip\n broken: [')
+
+  const { code, stderr } = await runCliInProcess(workspace, 'ls')
+
+  expect(code).toBe(64)
+  expect(stderr).toContain('the kubeconfig cannot be read')
   expect(stderr).not.toContain('tulip')
 })
 
-// A process prints each warning once a minute. So the silent cases come first, and the others run in new processes.
-describe('a choice that can differ from that of kubectl', () => {
-  /** Lists files that only set a current context, and then the full kubeconfig, whose context is "here". */
-  function afterContexts(...contexts: string[]): Workspace {
-    const at = byKubeconfig()
+// A process prints each warning only once a minute. So the cases without a warning come first, and the others run in
+// new processes.
+describe('when kubectl could choose a different cluster', () => {
+  /** KUBECONFIG lists files that only set a current context, and then the full kubeconfig, whose context is "here". */
+  function withEarlierContexts(...contexts: string[]): Workspace {
+    const workspace = createKubeconfigWorkspace()
     const files = contexts.map((context, i) => {
-      writeFileSync(at.file(`config${i}`), JSON.stringify({ 'current-context': context }))
-      return at.file(`config${i}`)
+      writeFileSync(workspace.file(`config${i}`), JSON.stringify({ 'current-context': context }))
+      return workspace.file(`config${i}`)
     })
-    at.env.KUBECONFIG = [...files, at.env.KUBECONFIG].join(delimiter)
-    return at
+    workspace.env.KUBECONFIG = [...files, workspace.env.KUBECONFIG].join(delimiter)
+    return workspace
   }
 
-  function inPodWithHomeConfig(kubeconfig: string): Workspace {
-    const at = inPod()
-    mkdirSync(at.file('.kube'))
-    for (const file of ['.kube/config', 'listed']) writeFileSync(at.file(file), 'current-context: other')
-    Object.assign(at.env, { HOME: at.folder, KUBECONFIG: kubeconfig })
-    return at
+  /** Creates a pod that also has two kubeconfigs: `~/.kube/config`, and the file `listed`. */
+  function podWithKubeconfigs(kubeconfigVariable: string): Workspace {
+    const workspace = createPodWorkspace()
+    mkdirSync(workspace.file('.kube'))
+    for (const file of ['.kube/config', 'listed']) writeFileSync(workspace.file(file), 'current-context: other')
+    Object.assign(workspace.env, { HOME: workspace.folder, KUBECONFIG: kubeconfigVariable })
+    return workspace
   }
 
   it.each<[string, () => Workspace, string]>([
-    ['the files set the same context', () => afterContexts('here'), ''],
-    ['the first file sets no context', () => afterContexts(''), ''],
-    ['the URL names a context', () => afterContexts('other'), '?context=here'],
-    ['the URL names a kubeconfig', () => afterContexts('other'), '?kubeconfig=kubeconfig'],
-    ["a pod's KUBECONFIG is an empty file", () => inPodWithHomeConfig('/dev/null'), ''],
-    ["a pod's KUBECONFIG is a missing file", () => inPodWithHomeConfig('missing'), ''],
-  ])('the command does not warn if %s', async (_, here, query) => {
-    expect(await runCliInProcess(here(), 'doctor', '--store', `kubernetes:${query}`)).toMatchObject({
-      code: 0,
-      stderr: '',
-    })
+    ['the files set the same context', () => withEarlierContexts('here'), ''],
+    ['the first file sets no context', () => withEarlierContexts(''), ''],
+    ['the URL names a context', () => withEarlierContexts('other'), '?context=here'],
+    ['the URL names a kubeconfig', () => withEarlierContexts('other'), '?kubeconfig=kubeconfig'],
+    ["a pod's KUBECONFIG is an empty file", () => podWithKubeconfigs('/dev/null'), ''],
+    ["a pod's KUBECONFIG is a missing file", () => podWithKubeconfigs('missing'), ''],
+  ])('the CLI does not warn if %s', async (_, setUp, query) => {
+    const result = await runCliInProcess(setUp(), 'doctor', '--store', `kubernetes:${query}`)
+
+    expect(result).toMatchObject({ code: 0, stderr: '' })
   })
 
-  it('with several kubeconfigs, the command uses the last context, and warns that kubectl uses the first', async () => {
-    const { stdout, stderr } = await afterContexts('', 'other').holdfast('doctor')
+  it('with several kubeconfigs, the CLI uses the last context, and warns that kubectl uses the first', async () => {
+    const { stdout, stderr } = await withEarlierContexts('', 'other').holdfast('doctor')
+
     expect(stdout).toContain('context "here"')
     expect(stderr).toMatch(/the CLI uses "here", but kubectl uses "other". Add \?context=NAME/)
   })
@@ -259,8 +294,9 @@ describe('a choice that can differ from that of kubectl', () => {
   it.each([
     ['KUBECONFIG', 'listed'],
     ['~/.kube/config', ''],
-  ])('in a pod, the command uses the service account, and warns that kubectl reads %s', async (_, kubeconfig) => {
-    const { stdout, stderr } = await inPodWithHomeConfig(kubeconfig).holdfast('doctor')
+  ])('in a pod, the CLI uses the service account, and warns that kubectl reads %s', async (_, kubeconfigVariable) => {
+    const { stdout, stderr } = await podWithKubeconfigs(kubeconfigVariable).holdfast('doctor')
+
     expect(stdout).toContain('the service account of this pod')
     expect(stderr).toMatch(/but kubectl reads the kubeconfig .*\?kubeconfig=FILE/)
   })

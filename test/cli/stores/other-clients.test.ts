@@ -1,4 +1,5 @@
-// The same commands with the other client for each database: node-redis, postgres.js, and the drivers of SQLite.
+// The CLI uses whichever database client the project has installed. These tests run its basic commands with the
+// alternative clients: node-redis, postgres.js, and each SQLite driver.
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterAll, describe, expect, it } from 'vitest'
@@ -12,36 +13,45 @@ import { runCliInProcess } from '../in-process.js'
 const ROOT = new URL('../../../', import.meta.url)
 const HOST = '127.0.0.1'
 
-/** A project with one client, and a store. */
-function project(client: string, url: string, folder = 'node_modules'): Workspace {
-  const at = createWorkspace()
-  mkdirSync(at.file('node_modules'))
-  symlinkSync(fileURLToPath(new URL(`${folder}/${client}`, ROOT)), at.file(`node_modules/${client}`))
-  if (url !== '') at.env.HOLDFAST_STORE = url
-  return at
+/** Creates a project in which only `client` is installed. An empty `url` keeps the workspace's SQLite store. */
+function createProject(client: string, url: string, modulesFolder = 'node_modules'): Workspace {
+  const workspace = createWorkspace()
+  mkdirSync(workspace.file('node_modules'))
+  symlinkSync(fileURLToPath(new URL(`${modulesFolder}/${client}`, ROOT)), workspace.file(`node_modules/${client}`))
+  if (url !== '') workspace.env.HOLDFAST_STORE = url
+  return workspace
 }
 
-const stops: (() => unknown)[] = []
+const cleanups: (() => unknown)[] = []
 afterAll(async () => {
-  for (const stop of stops) await stop()
+  for (const cleanUp of cleanups) await cleanUp()
 })
 
 /**
- * Uses each command once; the second `run` has to wait for nothing. The demo waits for a lease to expire, so outside
- * the soak it runs only on request. With `node`, the commands that read also get processes of their own.
+ * Runs `ls`, `run` and `doctor`. The demo waits for a lease to expire, so outside the soak it runs only with
+ * `withDemo`. With `node`, all commands are spawned with that executable, even those that only read.
  */
-async function useAll(at: Workspace, { node, withDemo = false }: { node?: string; withDemo?: boolean } = {}) {
-  const program = node ?? process.execPath
-  const holdfast = (...args: string[]) => at.spawn(program, [CLI_PATH, ...args]).exited
-  const read = (...args: string[]) => (node === undefined ? runCliInProcess(at, ...args) : holdfast(...args))
-  expect(await read('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
-  const again = [program, CLI_PATH, 'run', 'k', '--wait', '0s', '--', 'true']
-  expect(await holdfast('run', 'k', '--', ...again)).toMatchObject({
+async function expectCommandsToWork(
+  workspace: Workspace,
+  { node, withDemo = false }: { node?: string; withDemo?: boolean } = {},
+) {
+  const nodePath = node ?? process.execPath
+  const holdfast = (...args: string[]) => workspace.spawn(nodePath, [CLI_PATH, ...args]).exited
+  const runReadOnly = (...args: string[]) =>
+    node === undefined ? runCliInProcess(workspace, ...args) : holdfast(...args)
+
+  expect(await runReadOnly('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
+
+  const nestedRun = [nodePath, CLI_PATH, 'run', 'k', '--wait', '0s', '--', 'true']
+  expect(await holdfast('run', 'k', '--', ...nestedRun)).toMatchObject({
     code: 75,
     stderr: expect.stringContaining('held by'),
   })
+
+  // The key has been released, so the next run does not have to wait.
   expect(await holdfast('run', 'k', '--wait', '0s', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-  expect((await read('ls', '--all')).stdout).toMatch(/\nk +\S+ +\d+ +free +2 /)
+  expect((await runReadOnly('ls', '--all')).stdout).toMatch(/\nk +\S+ +\d+ +free +2 /)
+
   if (withDemo || SOAK) {
     expect(await holdfast('demo', '--store')).toMatchObject({
       code: 0,
@@ -49,71 +59,85 @@ async function useAll(at: Workspace, { node, withDemo = false }: { node?: string
       stdout: expect.stringContaining('rejected as stale'),
     })
   }
-  const { stdout, stderr } = await read('doctor')
+
+  const { stdout, stderr } = await runReadOnly('doctor')
   expect(stderr).toBe('')
-  expect(stdout).not.toMatch(/problem: (?!durability)/)
+  expect(stdout).not.toMatch(/problem: (?!durability)/) // test servers are not durable
 }
 
-describe('node-redis', () => {
-  it('on one server', async () => {
+describe('the CLI with node-redis', () => {
+  it('works on a standalone server, and reports a missing password', async () => {
     const server = await RedisServer.start('--requirepass', 's3cret')
-    stops.push(() => server.stop())
-    await useAll(project('redis', `redis://:s3cret@${HOST}:${server.port}/3`), { withDemo: true })
-    const { code, stderr } = await runCliInProcess(project('redis', `redis://${HOST}:${server.port}`), 'ls')
-    expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringMatching(/the server requires a password/) })
+    cleanups.push(() => server.stop())
+
+    await expectCommandsToWork(createProject('redis', `redis://:s3cret@${HOST}:${server.port}/3`), { withDemo: true })
+
+    const { code, stderr } = await runCliInProcess(createProject('redis', `redis://${HOST}:${server.port}`), 'ls')
+    expect(code).toBe(69)
+    expect(stderr).toMatch(/the server requires a password/)
   })
 
   // In the full run, silent-member.test.ts runs a command with this client through Sentinel and in a Cluster.
-  it.runIf(SOAK)('through Sentinel', async () => {
+  it.runIf(SOAK)('works through Sentinel', async () => {
     const replication = await RedisReplication.start()
-    stops.push(() => replication.stop())
+    cleanups.push(() => replication.stop())
     const hosts = [await freePort(), ...replication.sentinelPorts].map((port) => `${HOST}:${port}`)
-    await useAll(project('redis', `redis+sentinel://${hosts}/${replication.name}`))
+
+    await expectCommandsToWork(createProject('redis', `redis+sentinel://${hosts}/${replication.name}`))
   })
 
-  it.runIf(SOAK)('in a Cluster', async () => {
+  it.runIf(SOAK)('works on a Cluster', async () => {
     const cluster = await RedisCluster.start()
-    stops.push(() => cluster.stop())
-    await useAll(project('redis', `redis+cluster://${HOST}:${await freePort()},${HOST}:${cluster.ports[0]}`))
+    cleanups.push(() => cluster.stop())
+
+    await expectCommandsToWork(
+      createProject('redis', `redis+cluster://${HOST}:${await freePort()},${HOST}:${cluster.ports[0]}`),
+    )
   })
 
-  it('on servers that are not there, also as nodes of a quorum', async () => {
-    const gone = `${HOST}:${await freePort()}`
-    const urls = [`redis://${gone}`, `redis+cluster://${gone}`, `redis+sentinel://${gone}/x`]
-    for (const { code, stderr } of await Promise.all(urls.map((url) => project('redis', url).holdfast('ls')))) {
-      expect({ code, stderr }).toEqual({
-        code: 69,
-        stderr: expect.stringMatching(/^holdfast: cannot reach .*; check .*\n$/),
-      })
+  it('exits with 69 if the server is down, and tolerates one such node in a quorum', async () => {
+    const deadAddress = `${HOST}:${await freePort()}`
+    const urls = [`redis://${deadAddress}`, `redis+cluster://${deadAddress}`, `redis+sentinel://${deadAddress}/x`]
+
+    for (const { code, stderr } of await Promise.all(urls.map((url) => createProject('redis', url).holdfast('ls')))) {
+      expect(code).toBe(69)
+      expect(stderr).toMatch(/^holdfast: cannot reach .*; check .*\n$/)
     }
-    const others = [await RedisServer.start(), await RedisServer.start()]
-    stops.push(...others.map((other) => () => other.stop()))
-    const nodes = [gone, ...others.map(({ port }) => `${HOST}:${port}`)].map((at) => `redis://${at}`)
-    const run = await project('redis', `quorum:${nodes},nodeTimeoutMs=3000`).holdfast('run', 'k', '--', 'true')
+
+    const liveServers = [await RedisServer.start(), await RedisServer.start()]
+    cleanups.push(...liveServers.map((server) => () => server.stop()))
+    const nodes = [deadAddress, ...liveServers.map(({ port }) => `${HOST}:${port}`)].map(
+      (address) => `redis://${address}`,
+    )
+    const run = await createProject('redis', `quorum:${nodes},nodeTimeoutMs=3000`).holdfast('run', 'k', '--', 'true')
     expect(run).toMatchObject({ code: 0, stderr: '' })
   })
 })
 
-it('postgres.js', async () => {
+it('the CLI works with postgres.js', async () => {
   const server = await PostgresServer.start()
-  stops.push(() => server.stop())
-  await useAll(project('postgres', server.url), { withDemo: true })
+  cleanups.push(() => server.stop())
+
+  await expectCommandsToWork(createProject('postgres', server.url), { withDemo: true })
 })
 
-describe('SQLite by', () => {
+describe('the CLI on SQLite', () => {
   const node22 = fileURLToPath(new URL('test/clients/node_modules/node/bin/node', ROOT))
 
+  // Each row has the driver that the CLI must use, the project's only package, its folder, and the Node executable.
   it.each([
     ['node:sqlite', 'libsql', 'node_modules', node22],
     ['@photostructure/sqlite', 'pg', 'node_modules', process.execPath],
     ['better-sqlite3', 'better-sqlite3', 'test/clients/node_modules', process.execPath],
     ['libsql', 'libsql', 'node_modules', process.execPath],
-  ])('%s', async (driver, client, folder, node) => {
-    const at = project(client, '', folder)
-    // The command prefers the driver of Node.
-    if (driver !== 'node:sqlite' && !process.version.startsWith('v20.')) addNodeOption(at, '--no-experimental-sqlite')
-    // The snapshot of `fastStartEnv` fits only this Node.
-    if (node !== process.execPath) delete at.env.NODE_OPTIONS
-    await useAll(at, { node })
+  ])('works with %s', async (driver, client, modulesFolder, node) => {
+    const workspace = createProject(client, '', modulesFolder)
+    // The CLI prefers node:sqlite, so the other rows turn it off. Node 20 does not have it.
+    if (driver !== 'node:sqlite' && !process.version.startsWith('v20.'))
+      addNodeOption(workspace, '--no-experimental-sqlite')
+    // The snapshot of `fastStartEnv` works only with the Node that runs the tests.
+    if (node !== process.execPath) delete workspace.env.NODE_OPTIONS
+
+    await expectCommandsToWork(workspace, { node })
   })
 })

@@ -1,4 +1,5 @@
-// `holdfast schedule` on etcd, NATS, Kubernetes and MongoDB goes on by itself when its connections become useless.
+// `holdfast schedule` on etcd, NATS, Kubernetes and MongoDB resumes without a restart when its connections become
+// half-open, or lead to a former primary. reconnecting.test.ts covers Redis and Postgres.
 import { expect, it } from 'vitest'
 import { tcpProxy } from '../../../src/testing/proxy.js'
 import { SOAK } from '../../runner/soak.js'
@@ -11,19 +12,26 @@ import { waitUntil } from '../../servers/waiting.js'
 import { mountServiceAccount } from '../../stores/kubernetes/harness.js'
 import { createWorkspace, type Workspace } from '../harness.js'
 
-const OPTIONS = { concurrent: true, timeout: 240_000 }
+const TEST_OPTIONS = { concurrent: true, timeout: 240_000 }
 
-/** Runs a schedule through `outage`, and then stops it. */
-async function expectToResume(at: Workspace, store: string, outage: () => unknown): Promise<void> {
+/** Starts a schedule, causes the outage, waits for a new run, and then stops the schedule. */
+async function expectScheduleToResume(
+  workspace: Workspace,
+  storeUrl: string,
+  causeOutage: () => unknown,
+): Promise<void> {
   const job = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> runs']
-  const command = at.start('schedule', 'report', '--every', '1s', '--store', store, '--', ...job)
-  await waitUntil('the first run', () => at.lines('runs').length > 0, 60_000)
-  await outage()
+  const scheduler = workspace.start('schedule', 'report', '--every', '1s', '--store', storeUrl, '--', ...job)
+  await waitUntil('the first run', () => workspace.lines('runs').length > 0, 60_000)
+
+  await causeOutage()
+
   // One run may have begun before the outage.
-  const before = at.lines('runs').length + 1
-  await waitUntil('further runs', () => at.lines('runs').length > before, 60_000)
-  command.kill('SIGTERM')
-  expect(await command.exited).toMatchObject({ signal: null })
+  const earlierRuns = workspace.lines('runs').length + 1
+  await waitUntil('a run after the outage', () => workspace.lines('runs').length > earlierRuns, 60_000)
+
+  scheduler.kill('SIGTERM')
+  expect(await scheduler.exited).toMatchObject({ signal: null })
 }
 
 it.runIf(SOAK).for([
@@ -32,41 +40,48 @@ it.runIf(SOAK).for([
   ['mongodb://HOST/app', () => MongodbServer.startStandalone()],
   ['kubernetes:', () => KubernetesServer.start()],
 ] as const)(
-  'with %s, runs resume after the connections go silent',
-  OPTIONS,
-  async ([url, start], { onTestFinished }) => {
-    const server = await start()
-    const address = await ServerProxy.start(server)
-    onTestFinished(async () => void (await Promise.all([address.stop(), server.stop()])))
-    const at = createWorkspace(onTestFinished)
+  'with %s, scheduled runs resume after the connections become half-open',
+  TEST_OPTIONS,
+  async ([urlTemplate, startServer], { onTestFinished }) => {
+    const server = await startServer()
+    const endpoint = await ServerProxy.start(server)
+    onTestFinished(async () => void (await Promise.all([endpoint.stop(), server.stop()])))
+
+    const workspace = createWorkspace(onTestFinished)
     if (server instanceof KubernetesServer) {
       const { folder, remove } = mountServiceAccount(server, await server.namespace())
       onTestFinished(remove)
-      at.env.HOLDFAST_KUBERNETES_MOUNT = folder
-      at.env.KUBERNETES_SERVICE_HOST = '127.0.0.1'
-      at.env.KUBERNETES_SERVICE_PORT = String(address.port)
+      workspace.env.HOLDFAST_KUBERNETES_MOUNT = folder
+      workspace.env.KUBERNETES_SERVICE_HOST = '127.0.0.1'
+      workspace.env.KUBERNETES_SERVICE_PORT = String(endpoint.port)
     }
-    await expectToResume(at, url.replace('HOST', `127.0.0.1:${address.port}`), () => address.silence())
+
+    await expectScheduleToResume(workspace, urlTemplate.replace('HOST', `127.0.0.1:${endpoint.port}`), () =>
+      endpoint.silence(),
+    )
   },
 )
 
 it.runIf(SOAK)(
-  'with a direct connection to MongoDB, runs resume after a failover at one address',
-  OPTIONS,
+  'with a direct connection to MongoDB, scheduled runs resume after a failover behind one address',
+  TEST_OPTIONS,
   async ({ onTestFinished }) => {
+    // The test starts the election itself, and the long timeout prevents any other.
     const members = await MongodbServer.startReplicaSet([{}, {}], { electionTimeoutMs: 120_000 })
-    const old = await waitForPrimary(members)
-    const toOld = await tcpProxy({ port: old.port })
-    onTestFinished(() => toOld.close())
-    const address = await ServerProxy.start(toOld)
-    onTestFinished(async () => void (await Promise.all([address, ...members].map((one) => one.stop()))))
-    const url = `mongodb://127.0.0.1:${address.port}/app?directConnection=true`
-    await expectToResume(createWorkspace(onTestFinished), url, async () => {
-      await electPrimary(members.filter((member) => member !== old))
-      // The address moves late, so the command's first new client still reaches the old primary.
-      const { accepted } = toOld.counts
-      await waitUntil('a new client', () => toOld.counts.accepted > accepted + 3, 60_000)
-      address.moveTo(await waitForPrimary(members))
+    const oldPrimary = await waitForPrimary(members)
+    // This proxy counts the connections that reach the old primary.
+    const oldPrimaryProxy = await tcpProxy({ port: oldPrimary.port })
+    onTestFinished(() => oldPrimaryProxy.close())
+    const endpoint = await ServerProxy.start(oldPrimaryProxy)
+    onTestFinished(async () => void (await Promise.all([endpoint, ...members].map((server) => server.stop()))))
+    const url = `mongodb://127.0.0.1:${endpoint.port}/app?directConnection=true`
+
+    await expectScheduleToResume(createWorkspace(onTestFinished), url, async () => {
+      await electPrimary(members.filter((member) => member !== oldPrimary))
+      // The endpoint moves late, so the CLI's first new client still reaches the old primary.
+      const acceptedBefore = oldPrimaryProxy.counts.accepted
+      await waitUntil('a new client has connected', () => oldPrimaryProxy.counts.accepted > acceptedBefore + 3, 60_000)
+      endpoint.moveTo(await waitForPrimary(members))
     })
   },
 )

@@ -1,4 +1,5 @@
-// The command replaces its connections after a failover behind one address, and when they stop responding.
+// On Redis and Postgres, the CLI replaces its connections after a failover behind one address, and when they become
+// half-open. A TCP proxy causes both: open connections stay with the old primary or drop all data, and new ones work.
 import { once } from 'node:events'
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { Redis } from 'ioredis'
@@ -29,77 +30,97 @@ import { createWorkspace } from '../harness.js'
 
 vi.setConfig({ maxConcurrency: 8 })
 
-const RESUME_MS = 60_000
+const RESUME_TIMEOUT_MS = 60_000
 
 interface Client {
   readonly name: string
   readonly isOldest?: boolean
 }
 
-const oldest = (...names: string[]): Client[] => (SOAK ? names.map((name) => ({ name, isOldest: true })) : [])
+/** The oldest supported releases of these clients, which are tested only in the soak. */
+const oldestReleases = (...names: string[]): Client[] => (SOAK ? names.map((name) => ({ name, isOldest: true })) : [])
 
-/** Starts `holdfast schedule` in a project with one client. Resolves with a function that waits for new runs. */
-async function scheduleWith({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext) {
-  const at = createWorkspace(onTestFinished)
-  mkdirSync(at.file('node_modules'))
-  symlinkSync(isOldest ? findOldClientFolder(name) : `${ROOT}/node_modules/${name}`, at.file(`node_modules/${name}`))
-  const worker = at.start('schedule', 'job', '--every', '1s', '--ttl', '4s', '--store', url, '--', 'echo', 'run')
-  const runs = () => worker.stdout().split('\n').length - 1
-  const runsAgain = async () => {
-    const before = runs()
-    // One run may have begun earlier.
-    await waitUntil('the job runs', () => runs() >= before + 2, RESUME_MS).catch((error: Error) => {
-      throw new Error(`${error.message}\n${worker.stderr()}`)
+/** Starts `holdfast schedule` in a project with one client. Resolves once the job runs. */
+async function startSchedule({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext) {
+  const workspace = createWorkspace(onTestFinished)
+  mkdirSync(workspace.file('node_modules'))
+  symlinkSync(
+    isOldest ? findOldClientFolder(name) : `${ROOT}/node_modules/${name}`,
+    workspace.file(`node_modules/${name}`),
+  )
+  const flags = ['--every', '1s', '--ttl', '4s', '--store', url]
+  const scheduler = workspace.start('schedule', 'job', ...flags, '--', 'echo', 'run')
+
+  const countRuns = () => scheduler.stdout().split('\n').length - 1
+  const waitForNewRun = async () => {
+    const runsBefore = countRuns()
+    // Waits for two runs, because one may have begun before the outage.
+    await waitUntil('the job runs', () => countRuns() >= runsBefore + 2, RESUME_TIMEOUT_MS).catch((error: Error) => {
+      throw new Error(`${error.message}\n${scheduler.stderr()}`)
     })
   }
-  await runsAgain()
-  return { runsAgain, stderr: worker.stderr }
+
+  await waitForNewRun()
+  return { waitForNewRun, stderr: scheduler.stderr }
 }
 
-async function startAddress(
+async function startEndpoint(
   { onTestFinished }: TestContext,
   starting = RedisPrimaryEndpoint.start(),
 ): Promise<RedisPrimaryEndpoint> {
-  const address = await starting
-  onTestFinished(() => address.stop())
-  return address
+  const endpoint = await starting
+  onTestFinished(() => endpoint.stop())
+  return endpoint
 }
 
-describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
-  const redisClients: Client[] = [{ name: 'ioredis' }, { name: 'redis' }, ...oldest('ioredis', 'iovalkey', 'redis')]
+describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_TIMEOUT_MS }, () => {
+  const redisClients: Client[] = [
+    { name: 'ioredis' },
+    { name: 'redis' },
+    ...oldestReleases('ioredis', 'iovalkey', 'redis'),
+  ]
 
-  it.for(redisClients)('with %o, runs again after a failover and an unresponsive connection', async (client, test) => {
-    const address = await startAddress(test)
-    const { runsAgain, stderr } = await scheduleWith(client, address.url, test)
-    await address.failOver()
-    await runsAgain()
-    address.silence()
-    await runsAgain()
-    // The user of the command cannot set options of the client.
+  it.for(redisClients)('with %o, runs again after a failover and a half-open connection', async (client, test) => {
+    const endpoint = await startEndpoint(test)
+    const { waitForNewRun, stderr } = await startSchedule(client, endpoint.url, test)
+
+    await endpoint.failOver()
+    await waitForNewRun()
+
+    endpoint.silence()
+    await waitForNewRun()
+
+    // Users of the CLI cannot set the client's options, so no message may advise that.
     test.expect(stderr()).not.toMatch(/reconnectOnError|socketTimeout/)
   })
 
   it.for(redisClients.slice(0, SOAK ? undefined : 1))(
-    'with %o, runs again after the failover of a Cluster of one shard behind one address',
+    'with %o, runs again after a failover of a one-shard Cluster behind one address',
     async (client, test) => {
-      const address = await startAddress(test, RedisPrimaryEndpoint.startClustered())
-      const { runsAgain } = await scheduleWith(client, address.url, test)
-      await address.failOver()
-      await runsAgain()
+      const endpoint = await startEndpoint(test, RedisPrimaryEndpoint.startClustered())
+      const { waitForNewRun } = await startSchedule(client, endpoint.url, test)
+
+      await endpoint.failOver()
+      await waitForNewRun()
     },
   )
 
-  it.runIf(SOAK).for(redisClients)('with %o and replicas=1, runs again after both events', async (client, test) => {
-    const address = await startAddress(test)
-    const { runsAgain } = await scheduleWith(client, `${address.url}?replicas=1`, test)
-    await address.failOver()
-    await runsAgain()
-    address.silence()
-    await runsAgain()
-  })
+  it.runIf(SOAK).for(redisClients)(
+    'with %o and replicas=1, runs again after a failover and a half-open connection',
+    async (client, test) => {
+      const endpoint = await startEndpoint(test)
+      const { waitForNewRun } = await startSchedule(client, `${endpoint.url}?replicas=1`, test)
+
+      await endpoint.failOver()
+      await waitForNewRun()
+
+      endpoint.silence()
+      await waitForNewRun()
+    },
+  )
 
   it.for(redisClients.slice(0, SOAK ? undefined : 1))(
-    'with %o, runs again after all nodes of a quorum have gone silent',
+    'with %o, runs again after its connections to all nodes of a quorum become half-open',
     async (client, test) => {
       const servers = await Promise.all([1, 2, 3].map(() => RedisServer.start()))
       const proxies = await Promise.all(servers.map(({ port }) => tcpProxy({ port })))
@@ -107,63 +128,71 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
         await Promise.all([...proxies.map((proxy) => proxy.close()), ...servers.map((server) => server.stop())])
       })
       const url = `quorum:${proxies.map(({ host, port }) => `redis://${host}:${port}`)}`
-      const { runsAgain, stderr } = await scheduleWith(client, url, test)
+      const { waitForNewRun, stderr } = await startSchedule(client, url, test)
+
       for (const proxy of proxies) proxy.halfOpen('server')
-      await runsAgain()
+      await waitForNewRun()
+
+      // The warning about schedules on a quorum is printed only once, despite the reconnection.
       test.expect(stderr().match(/on a quorum, a schedule can/g)).toHaveLength(1)
     },
   )
 
   it.runIf(SOAK).for(redisClients.slice(0, 2))(
-    'with %o, runs again after its connection to a node of a Cluster has gone silent',
+    'with %o, runs again after its connection to a Cluster node becomes half-open',
     async (client, test) => {
       const server = await RedisServer.startSingleNodeCluster()
       const proxy = await tcpProxy({ port: server.port })
       test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
+      // A Cluster client connects to the port that the node announces, so that must be the proxy's.
       await redisCli(server.port, 'config', 'set', 'cluster-announce-port', String(proxy.port))
-      await waitUntil('the node names the proxy', async () =>
+      await waitUntil('the node announces the port of the proxy', async () =>
         (await redisCli(server.port, 'cluster', 'slots')).includes(String(proxy.port)),
       )
-      const { runsAgain } = await scheduleWith(client, `redis+cluster://${proxy.host}:${proxy.port}`, test)
+      const { waitForNewRun } = await startSchedule(client, `redis+cluster://${proxy.host}:${proxy.port}`, test)
+
       proxy.halfOpen('server')
-      await runsAgain()
+      await waitForNewRun()
     },
   )
 
   it.runIf(SOAK).for(redisClients.slice(0, 2))(
-    'with %o, runs again after its connection to the primary that Sentinel names has gone silent',
+    'with %o, runs again after its connection to a Sentinel-managed primary becomes half-open',
     async (client, test) => {
-      const { proxy } = await startAddress(test)
-      const monitor = `sentinel monitor main ${proxy.host} ${proxy.port} 2` // one sentinel never agrees on a failover
+      const { proxy } = await startEndpoint(test)
+      // A failover needs 2 votes and there is only one sentinel, so the primary never changes.
+      const monitor = `sentinel monitor main ${proxy.host} ${proxy.port} 2`
       const sentinel = await RedisServer.startSentinel(monitor)
       test.onTestFinished(() => sentinel.stop())
-      const { runsAgain } = await scheduleWith(client, `redis+sentinel://127.0.0.1:${sentinel.port}/main`, test)
+      const { waitForNewRun } = await startSchedule(client, `redis+sentinel://127.0.0.1:${sentinel.port}/main`, test)
+
       proxy.halfOpen('server')
-      await runsAgain()
+      await waitForNewRun()
     },
   )
 
-  it.runIf(SOAK).for<Client>([{ name: 'postgres' }, ...oldest('postgres')])(
-    'with %o, runs again after its connections to Postgres have gone silent',
+  it.runIf(SOAK).for<Client>([{ name: 'postgres' }, ...oldestReleases('postgres')])(
+    'with %o, runs again after its connections to Postgres become half-open',
     async (client, test) => {
       const server = await PostgresServer.start()
       const proxy = await tcpProxy({ port: server.port })
       test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
       const url = server.url.replace(String(server.port), String(proxy.port))
-      const { runsAgain } = await scheduleWith(client, url, test)
+      const { waitForNewRun } = await startSchedule(client, url, test)
+
       // Half-open connections stay in the pool of postgres.js, and it opens others until it is full.
       for (const _ of [1, 2, 3]) {
         proxy.halfOpen('server')
-        await runsAgain()
+        await waitForNewRun()
       }
     },
   )
 
-  it('a pool of postgres.js whose connections have all stopped responding is replaced', async (test) => {
+  it('a postgres.js pool whose connections have all stopped responding is replaced', async (test) => {
     const server = await PostgresServer.start()
     const proxy = await tcpProxy({ port: server.port })
     const host = `${proxy.host}:${proxy.port}`
-    // For several hosts, the command chooses postgres.js.
+    // For several hosts, the CLI chooses postgres.js.
     const pool = await openPostgres(parsePostgresUrl(server.url.replace(/[\d.]+:\d+/, `${host},${host}`)).target)
     test.onTestFinished(async () => {
       pool.end()
@@ -172,97 +201,111 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     const store = postgresStore(pool.client)
     await store.install()
     await Promise.all(Array.from({ length: 20 }, () => pool.query('select 1'))) // opens every connection
+
     proxy.halfOpen('server')
-    const responds = () =>
+
+    const storeResponds = () =>
       store.inspect('key', { timeoutMs: 500 }).then(
         () => true,
         () => false,
       )
-    await waitUntil('a response', responds, RESUME_MS)
+    await waitUntil('the store responds', storeResponds, RESUME_TIMEOUT_MS)
   })
 
-  it('after an error of a replica, the driver keeps its client until a new one has responded', async (test) => {
-    const address = await startAddress(test)
-    const open = async (): Promise<OwnedClient> => {
+  it('after a READONLY error, the Redis driver keeps its old client until a new one has responded', async (test) => {
+    const endpoint = await startEndpoint(test)
+    const connect = async (): Promise<OwnedClient> => {
       // Without a handshake, the client is ready as soon as the proxy accepts it, as older releases are.
-      const client = new Redis(address.url, { enableReadyCheck: false, disableClientInfo: true, protocol: 2 })
+      const client = new Redis(endpoint.url, { enableReadyCheck: false, disableClientInfo: true, protocol: 2 })
       await once(client, 'ready')
       return { driver: createDriver(client), close: () => client.disconnect() }
     }
-    const first = await open()
-    const opened: OwnedClient[] = []
-    const driver = new ReplacingDriver(first, async () => {
-      address.proxy.hang()
-      const next = await open()
-      opened.push(next)
-      return next
+    const firstClient = await connect()
+    const newClients: OwnedClient[] = []
+    const driver = new ReplacingDriver(firstClient, async () => {
+      // The new client connects, but gets no response until `heal`.
+      endpoint.proxy.hang()
+      const newClient = await connect()
+      newClients.push(newClient)
+      return newClient
     })
     test.onTestFinished(() => driver.close())
-    await address.failOver()
+
+    await endpoint.failOver()
     await test.expect(driver.send('key', ['set', 'key', '1'])).rejects.toThrow('READONLY')
-    await waitUntil('a new client', () => opened.length === 1)
-    test.expect(driver.current === first).toBe(true)
-    address.proxy.heal()
-    await waitUntil('the switch', () => driver.current === opened[0])
+    await waitUntil('a new client has connected', () => newClients.length === 1)
+    test.expect(driver.current === firstClient).toBe(true)
+
+    endpoint.proxy.heal()
+    await waitUntil('the driver uses the new client', () => driver.current === newClients[0])
     test.expect(await driver.send('key', ['set', 'key', '1'])).toBe('OK')
   })
 
-  it('an unresponsive pool of postgres.js stays in use until a new one has responded', async (test) => {
+  it('an unresponsive postgres.js pool stays in use until a new one has responded', async (test) => {
     const server = await PostgresServer.start()
     const proxy = await tcpProxy({ port: server.port })
-    let pools = 0
-    const open = async (): Promise<PostgresPool> => {
-      pools++
+    let poolCount = 0
+    const connect = async (): Promise<PostgresPool> => {
+      poolCount++
       const sql = postgres(server.url.replace(String(server.port), String(proxy.port)), { fetch_types: false })
       const query = (text: string) => sql.unsafe(text)
       const end = () => void sql.end({ timeout: 0 })
       return { client: sql, query, ready: () => query('select 1'), end } as unknown as PostgresPool
     }
-    const first = await open()
-    const pool = replacingPool(first, open)
+    const firstPool = await connect()
+    const pool = replacingPool(firstPool, connect)
     test.onTestFinished(async () => {
       pool.end()
       await Promise.all([proxy.close(), server.stop()])
     })
-    const query = vi.spyOn(first, 'query')
-    const usesFirst = () => {
-      query.mockClear()
+
+    const firstPoolQuery = vi.spyOn(firstPool, 'query')
+    const usesFirstPool = () => {
+      firstPoolQuery.mockClear()
       pool.query('select 1').catch(() => {})
-      return query.mock.calls.length > 0
+      return firstPoolQuery.mock.calls.length > 0
     }
+
+    // A hanging store call triggers the replacement. The new pool hangs too, until `heal`.
     proxy.hang()
     void postgresStore(pool.client)
       .inspect('key')
       .catch(() => {})
-    await waitUntil('a new pool', () => pools > 1, RESUME_MS)
-    test.expect(usesFirst()).toBe(true)
+    await waitUntil('a new pool is opened', () => poolCount > 1, RESUME_TIMEOUT_MS)
+    test.expect(usesFirstPool()).toBe(true)
+
     proxy.heal()
-    await waitUntil('the switch', () => !usesFirst())
+    await waitUntil('the new pool is in use', () => !usesFirstPool())
   })
 
-  it('a waiter whose connections have stopped responding is woken through new ones', async (test) => {
-    const address = await startAddress(test)
-    const connection = await openRedis(parseRedisUrl(address.url).target)
-    const direct = await getClientKind('ioredis 6').standalone(address.primary.port)
+  it('a Redis waiter whose connections are half-open subscribes again, and gets a wake-up', async (test) => {
+    const endpoint = await startEndpoint(test)
+    const connection = await openRedis(parseRedisUrl(endpoint.url).target)
+    const directConnection = await getClientKind('ioredis 6').standalone(endpoint.primary.port)
     // This clock never moves, so the store does not probe its subscription.
-    const [store, holder] = [connection.store({ clock: new VirtualClock() }), redisStore(direct.client)]
+    const waiterStore = connection.store({ clock: new VirtualClock() })
+    const holderStore = redisStore(directConnection.client)
     test.onTestFinished(async () => {
-      await store.close()
+      await waiterStore.close()
       connection.close()
-      await direct.close()
+      await directConnection.close()
     })
-    await connection.ready(address.url)
-    await acquireOrThrow(holder, 'key', 'a')
-    await store.acquire(makeAcquireRequest('key', 'b', { queue: { pollMs: HOUR_MS } }))
-    const wakeUps = store.watch('key', { claim: 'b', signal: test.signal })[Symbol.asyncIterator]()
+    await connection.ready(endpoint.url)
+
+    await acquireOrThrow(holderStore, 'key', 'a')
+    await waiterStore.acquire(makeAcquireRequest('key', 'b', { queue: { pollMs: HOUR_MS } }))
+    const wakeUps = waiterStore.watch('key', { claim: 'b', signal: test.signal })[Symbol.asyncIterator]()
     await wakeUps.next() // the subscription is in place
-    address.silence()
-    store.inspect('key').catch(() => {})
+
+    // The server drops the subscription. A call that hangs then makes the CLI replace its connections.
+    endpoint.silence()
+    waiterStore.inspect('key').catch(() => {})
     await waitUntil(
       'a new subscription',
-      async () => (await redisCli(address.primary.port, 'pubsub', 'channels')) !== '',
+      async () => (await redisCli(endpoint.primary.port, 'pubsub', 'channels')) !== '',
     )
-    await holder.release(makeGrant('key', 'a'))
+
+    await holderStore.release(makeGrant('key', 'a'))
     test.expect(await wakeUps.next()).toMatchObject({ done: false })
   })
 })

@@ -1,4 +1,4 @@
-// The commands on real Redis servers: standalone, with TLS, on a socket, with Sentinel, in a Cluster, as a quorum.
+// The CLI on real Redis servers: standalone, with TLS, on a Unix socket, with Sentinel, in a Cluster and as a quorum.
 import { execFileSync } from 'node:child_process'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -21,215 +21,263 @@ import {
 } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-const SECRET = 'pa/ss@wörd,%'
+/** Has characters that must be percent-encoded in a URL. */
+const PASSWORD = 'pa/ss@wörd,%'
 
 let server: RedisServer
 beforeAll(async () => {
   server = await RedisServer.start()
-  await redisCli(server.port, 'acl', 'setuser', 'worker', 'on', `>${SECRET}`, 'allkeys', 'allchannels', 'allcommands')
+  await redisCli(server.port, 'acl', 'setuser', 'worker', 'on', `>${PASSWORD}`, 'allkeys', 'allchannels', 'allcommands')
 })
 afterAll(() => server.stop())
 
-const urlOf = (port: number) => `redis://127.0.0.1:${port}`
+const redisUrl = (port: number) => `redis://127.0.0.1:${port}`
 
-/** A test folder that uses this store. */
-function placeOn(url: string, onTestFinished?: OnTestFinished): Workspace {
-  const at = createWorkspace(onTestFinished)
-  at.env.HOLDFAST_STORE = url
-  return at
+function createWorkspaceOn(url: string, onTestFinished?: OnTestFinished): Workspace {
+  const workspace = createWorkspace(onTestFinished)
+  workspace.env.HOLDFAST_STORE = url
+  return workspace
 }
 
-/** Each test has a database of its own. */
-let databases = 0
-const own = () => `${urlOf(server.port)}/${++databases}`
+/** Each test gets its own database on the shared server. */
+let currentDatabase = 0
+const nextDatabaseUrl = () => `${redisUrl(server.port)}/${++currentDatabase}`
 
-const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.05; done']
+/** Appends its token to the file `started`, and runs until `releaseHolders`. */
+const RUN_UNTIL_RELEASED = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.05; done']
 
-describe('on one server', () => {
-  it('run, ls, show, watch and revoke work as on SQLite', async () => {
-    const at = placeOn(own())
-    const watch = at.start('watch', 'jobs/k')
-    await waitUntil('it watches', () => watch.stdout().includes('unknown'))
-    const run = at.start('run', 'jobs/k', '--holder', 'first', '--', ...holding)
-    await waitUntil('it runs', () => at.lines('started').length > 0)
-    const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
-    await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
-    expect((await runCliInProcess(at, 'ls', '--prefix', 'jobs/')).stdout).toMatch(
+describe('the CLI on a standalone Redis server', () => {
+  it('ls and watch show a holder and a waiter, and revoke --force passes the key to the waiter', async () => {
+    const workspace = createWorkspaceOn(nextDatabaseUrl())
+    const watcher = workspace.start('watch', 'jobs/k')
+    await waitUntil('watch shows the key as unknown', () => watcher.stdout().includes('unknown'))
+    const holder = workspace.start('run', 'jobs/k', '--holder', 'first', '--', ...RUN_UNTIL_RELEASED)
+    await waitUntil("the holder's command runs", () => workspace.lines('started').length > 0)
+    const waiter = workspace.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
+    await waitUntil('watch shows the waiter', () => /1 waiting/.test(watcher.stdout()))
+
+    expect((await runCliInProcess(workspace, 'ls', '--prefix', 'jobs/')).stdout).toMatch(
       /\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/,
     )
-    expect((await runCliInProcess(at, 'ls', '--prefix', 'other/')).stderr).toBe('holdfast: no leases are held\n')
-    const shown = JSON.parse((await runCliInProcess(at, 'show', 'jobs/k', '--json')).stdout) as {
-      token: number
-      claim?: string
-    }
-    expect(shown.token).toBe(Number(at.lines('started')[0]))
-    expect(shown).not.toHaveProperty('claim')
-    expect((await runCliInProcess(at, 'show', 'none')).code).toBe(1)
-    expect((await runCliInProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
-    expect((await waiting.exited).code).toBe(0)
-    releaseHolders(at)
-    expect((await run.exited).code).toBe(79)
-    watch.kill('SIGINT')
-    expect(await watch.exited).toMatchObject({ code: 0, stderr: '' })
-    await waitForNoProcess(at)
+    expect((await runCliInProcess(workspace, 'ls', '--prefix', 'other/')).stderr).toBe('holdfast: no leases are held\n')
+
+    const show = await runCliInProcess(workspace, 'show', 'jobs/k', '--json')
+    const record = JSON.parse(show.stdout) as { token: number; claim?: string }
+    expect(record.token).toBe(Number(workspace.lines('started')[0]))
+    expect(record).not.toHaveProperty('claim')
+    expect((await runCliInProcess(workspace, 'show', 'none')).code).toBe(1)
+
+    expect((await runCliInProcess(workspace, 'revoke', 'jobs/k', '--force')).code).toBe(0)
+    expect((await waiter.exited).code).toBe(0)
+    releaseHolders(workspace)
+    expect((await holder.exited).code).toBe(79)
+
+    watcher.kill('SIGINT')
+    expect(await watcher.exited).toMatchObject({ code: 0, stderr: '' })
+    await waitForNoProcess(workspace)
   })
 
   it.concurrent.for(SOAK ? ['obeys', 'ignores'] : ['ignores'])(
-    'holders do not overlap when one is stopped past its ttl, with a command that %s SIGTERM',
+    'if holdfast is frozen past its TTL, a command that %s SIGTERM ends before the next holder writes',
     async (reaction, { expect, onTestFinished }) => {
-      const at = placeOn(own(), onTestFinished)
-      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...heartbeatCommand({ stubborn: reaction === 'ignores' }))
-      await waitUntil('it writes', () => at.lines('beats').length > 0)
-      const command = at.processes().find(({ command }) => command.startsWith('sh -c'))?.pid ?? 0
+      const workspace = createWorkspaceOn(nextDatabaseUrl(), onTestFinished)
+      const run = workspace.start(
+        'run',
+        'k',
+        ...SHORT_TTL,
+        '--',
+        ...heartbeatCommand({ stubborn: reaction === 'ignores' }),
+      )
+      await waitUntil('the command runs', () => workspace.lines('beats').length > 0)
+      const commandPid = workspace.processes().find(({ command }) => command.startsWith('sh -c'))?.pid ?? 0
+
+      // The frozen holder cannot renew, so a second run gets the key once the lease has expired.
       run.kill('SIGSTOP')
-      const write = 'echo "$HOLDFAST_TOKEN" >> beats'
-      expect((await at.holdfast('run', 'k', '--wait', '1m', '--', 'sh', '-c', write)).code).toBe(0)
-      expect(isProcessAlive(command)).toBe(false)
+      const writeToken = 'echo "$HOLDFAST_TOKEN" >> beats'
+      expect((await workspace.holdfast('run', 'k', '--wait', '1m', '--', 'sh', '-c', writeToken)).code).toBe(0)
+      expect(isProcessAlive(commandPid)).toBe(false)
+
       run.kill('SIGCONT')
       expect((await run.exited).code).toBe(79)
-      expect(parseOrderedTokens(at.lines('beats'))).toHaveLength(2)
+      expect(parseOrderedTokens(workspace.lines('beats'))).toHaveLength(2)
     },
   )
 
-  it.concurrent('the command is ended within its ttl when the server dies for good, and nothing hangs', async ({
+  it.concurrent('if the server dies, run stops the command, exits with 79 and prints only its own messages', async ({
     expect,
     onTestFinished,
   }) => {
-    const mortal = await RedisServer.start()
+    const doomedServer = await RedisServer.start()
     try {
-      const at = placeOn(urlOf(mortal.port), onTestFinished)
-      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...heartbeatCommand())
-      await waitUntil('it writes', () => at.lines('beats').length > 0)
-      await mortal.kill()
+      const workspace = createWorkspaceOn(redisUrl(doomedServer.port), onTestFinished)
+      const run = workspace.start('run', 'k', ...SHORT_TTL, '--', ...heartbeatCommand())
+      await waitUntil('the command runs', () => workspace.lines('beats').length > 0)
+
+      await doomedServer.kill()
       const { code, stderr } = await run.exited
+
       expect(code).toBe(79)
       expect(stderr.split('\n').filter((line) => line !== '' && !line.startsWith('holdfast: '))).toEqual([])
-      await waitForNoProcess(at)
+      await waitForNoProcess(workspace)
     } finally {
-      await mortal.stop()
+      await doomedServer.stop()
     }
   })
 
-  it.concurrent('watch ends with 69 in one line when the server dies under it', async ({ expect, onTestFinished }) => {
-    const mortal = await RedisServer.start()
+  it.concurrent('if the server dies, watch exits with 69 and a one-line error', async ({ expect, onTestFinished }) => {
+    const doomedServer = await RedisServer.start()
     try {
-      const watch = placeOn(urlOf(mortal.port), onTestFinished).start('watch', 'k')
-      await waitUntil('it watches', () => watch.stdout().includes('unknown'))
-      await mortal.kill()
-      expect(await watch.exited).toMatchObject({ code: 69, stderr: expect.stringMatching(/^holdfast: [^\n]*\n$/) })
+      const watcher = createWorkspaceOn(redisUrl(doomedServer.port), onTestFinished).start('watch', 'k')
+      await waitUntil('watch shows the key as unknown', () => watcher.stdout().includes('unknown'))
+
+      await doomedServer.kill()
+
+      expect(await watcher.exited).toMatchObject({ code: 69, stderr: expect.stringMatching(/^holdfast: [^\n]*\n$/) })
     } finally {
-      await mortal.stop()
+      await doomedServer.stop()
     }
   })
 
-  it('runs the demo with the fence of Redis, and leaves only the record of its lease', async () => {
-    const at = placeOn(own())
-    const { code, stdout, stderr } = await at.holdfast('demo', '--store')
-    expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
+  it('demo rejects the stale write with the Redis fence, and leaves only the keys of the lease store', async () => {
+    const workspace = createWorkspaceOn(nextDatabaseUrl())
+
+    const { code, stdout, stderr } = await workspace.holdfast('demo', '--store')
+
+    expect(code).toBe(0)
+    expect(stderr).toBe('')
     expect(stdout).toMatch(/writes to the fenced record: rejected as stale, because the fence has seen token/)
-    expect((await redisCli({ port: server.port, db: databases }, 'keys', '*')).split('\n').sort()).toEqual([
+    expect((await redisCli({ port: server.port, db: currentDatabase }, 'keys', '*')).split('\n').sort()).toEqual([
       'holdfast:\0floor',
       expect.stringMatching(/^holdfast:holdfast-demo-[0-9a-f]+$/),
     ])
-    expect(at.processes()).toEqual([])
+    expect(workspace.processes()).toEqual([])
   })
 
   it.each<NodeJS.Signals>(SOAK ? ['SIGTERM', 'SIGKILL'] : ['SIGKILL'])(
-    'clears the demo away when %s ends it',
+    'if %s ends the demo, its processes exit and the keys of its fence are deleted',
     async (signal) => {
-      const at = placeOn(own())
-      const demo = at.start('demo', '--store')
-      await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))
+      const workspace = createWorkspaceOn(nextDatabaseUrl())
+      const demo = workspace.start('demo', '--store')
+      await waitUntil('the demo has frozen its first holder', () => demo.stdout().includes('b waits for it'))
+
       demo.kill(signal)
       await demo.exited
-      await waitForNoProcess(at)
-      expect(await redisCli({ port: server.port, db: databases }, 'keys', '*fence*')).toBe('')
+
+      await waitForNoProcess(workspace)
+      expect(await redisCli({ port: server.port, db: currentDatabase }, 'keys', '*fence*')).toBe('')
     },
   )
 
-  it('has a prefix of its own in the URL', async () => {
-    const url = own()
-    const at = placeOn(`${url}?holdfast.prefix=%7Bbilling%7D%3A`)
-    expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
-    const keys = (await redisCli({ port: server.port, db: databases }, 'keys', '*')).split('\n')
+  it('holdfast.prefix in the URL prefixes every Redis key, and ls without it does not see the lease', async () => {
+    const url = nextDatabaseUrl()
+    const workspace = createWorkspaceOn(`${url}?holdfast.prefix=%7Bbilling%7D%3A`)
+
+    expect((await workspace.holdfast('run', 'k', '--', 'true')).code).toBe(0)
+
+    const keys = (await redisCli({ port: server.port, db: currentDatabase }, 'keys', '*')).split('\n')
     expect(keys.sort()).toEqual(['{billing}:\0floor', '{billing}:k'])
-    expect((await runCliInProcess(at, 'ls', '--all', '--store', url)).stdout).not.toContain('k ')
+    expect((await runCliInProcess(workspace, 'ls', '--all', '--store', url)).stdout).not.toContain('k ')
   })
 })
 
-describe('a password', () => {
-  const withPassword = () => `redis://worker:${encodeURIComponent(SECRET)}@127.0.0.1:${server.port}/${++databases}`
+describe('a password in a Redis URL', () => {
+  const urlWithPassword = () =>
+    `redis://worker:${encodeURIComponent(PASSWORD)}@127.0.0.1:${server.port}/${++currentDatabase}`
 
-  it('is decoded, and stands in no list of processes', async () => {
-    const at = placeOn(withPassword())
-    const run = at.start('run', 'k', '--', ...holding)
-    await waitUntil('it runs', () => at.lines('started').length > 0)
-    expect(at.processes().length).toBeGreaterThanOrEqual(3)
-    for (const { command } of at.processes()) expect(command).not.toContain('wörd')
-    releaseHolders(at)
+  it('is percent-decoded, and appears in the command line of no process', async () => {
+    const workspace = createWorkspaceOn(urlWithPassword())
+    const run = workspace.start('run', 'k', '--', ...RUN_UNTIL_RELEASED)
+    await waitUntil('the command runs', () => workspace.lines('started').length > 0)
+
+    expect(workspace.processes().length).toBeGreaterThanOrEqual(3) // holdfast, its watchdog and the command
+    for (const { command } of workspace.processes()) expect(command).not.toContain('wörd')
+
+    releaseHolders(workspace)
     expect(await run.exited).toMatchObject({ code: 0, stderr: '', stdout: '' })
   })
 
-  it.each(['', '1'])('is not repeated when it is wrong, with HOLDFAST_DEBUG=%j', async (debug) => {
-    const at = placeOn(`redis://worker:wrong-secret@127.0.0.1:${server.port}`)
-    at.env.HOLDFAST_DEBUG = debug
-    const { code, stdout, stderr } = await at.holdfast('ls')
-    expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
+  it.each(['', '1'])('is not printed when it is wrong, with HOLDFAST_DEBUG=%j', async (debug) => {
+    const workspace = createWorkspaceOn(`redis://worker:wrong-secret@127.0.0.1:${server.port}`)
+    workspace.env.HOLDFAST_DEBUG = debug
+
+    const { code, stdout, stderr } = await workspace.holdfast('ls')
+
+    expect(code).toBe(69)
+    expect(stdout).toBe('')
     expect(stderr).toMatch(
       /^holdfast: cannot reach redis:\/\/127\.0\.0\.1:\d+\/0: WRONGPASS .*check the user name and password in the URL\n/,
     )
     expect(stderr).not.toContain('wrong-secret')
     if (debug === '') expect(stderr.trimEnd().split('\n')).toHaveLength(1)
-    else expect(stderr).toMatch(/\n +at /)
+    else expect(stderr).toMatch(/\n +at /) // a stack trace
   })
 })
 
-describe('a server that cannot be used gives 69 in one line:', () => {
-  /** A concurrent test passes its `onTestFinished`, and gets a process of its own. */
-  const failing = async (url: string, onTestFinished?: OnTestFinished) => {
-    const [at, args] = [placeOn(url, onTestFinished), ['run', 'k', '--', 'true']]
-    const { code, stdout, stderr } = await (onTestFinished ? at.holdfast(...args) : runCliInProcess(at, ...args))
-    expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
+describe('an unusable Redis server', () => {
+  /**
+   * Expects `run` to exit with 69 and a one-line error, which it returns. A concurrent test passes its
+   * `onTestFinished`, and gets a separate process.
+   */
+  const expectUnreachable = async (url: string, onTestFinished?: OnTestFinished) => {
+    const workspace = createWorkspaceOn(url, onTestFinished)
+    const args = ['run', 'k', '--', 'true']
+
+    const { code, stdout, stderr } = await (onTestFinished
+      ? workspace.holdfast(...args)
+      : runCliInProcess(workspace, ...args))
+
+    expect(code).toBe(69)
+    expect(stdout).toBe('')
     expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*\n$/)
     return stderr
   }
 
   it.concurrent.for([
-    ['sentinels that are not there', 'redis+sentinel://HOST/x', /check the addresses of the sentinels/],
-    ['a Cluster that is not there', 'redis+cluster://HOST', /none of the servers in the URL can be reached/],
-    ['a socket that is not there', 'redis://?socket=SOCKET', /ENOENT/],
+    ['sentinels that are not running', 'redis+sentinel://HOST/x', /check the addresses of the sentinels/],
+    ['a Cluster that is not running', 'redis+cluster://HOST', /none of the servers in the URL can be reached/],
+    ['a missing socket file', 'redis://?socket=SOCKET', /ENOENT/],
     ['a quorum without a majority', 'quorum:redis://HOST/1,redis://HOST/2', /no majority \(2\) of its 2 nodes/],
-  ] as const)('%s', async ([, pattern, message], { expect, onTestFinished }) => {
-    const socket = createWorkspace(onTestFinished).file('missing.sock')
-    const url = pattern.replace('SOCKET', socket).replaceAll('HOST', `127.0.0.1:${await freePort()}`)
-    expect(await failing(url, onTestFinished)).toMatch(message)
-  })
+  ] as const)(
+    'run exits with 69 and a one-line error for %s',
+    async ([, urlTemplate, message], { expect, onTestFinished }) => {
+      const socket = createWorkspace(onTestFinished).file('missing.sock')
+      const url = urlTemplate.replace('SOCKET', socket).replaceAll('HOST', `127.0.0.1:${await freePort()}`)
 
-  it.concurrent('one that hangs', async ({ expect, onTestFinished }) => {
-    const hung = await RedisServer.start()
+      expect(await expectUnreachable(url, onTestFinished)).toMatch(message)
+    },
+  )
+
+  it.concurrent('run exits with 69 if the server does not respond within 5 s', async ({ expect, onTestFinished }) => {
+    const frozenServer = await RedisServer.start()
     try {
-      await hung.freeze()
-      expect(await failing(urlOf(hung.port), onTestFinished)).toMatch(/no response within 5 s/)
+      await frozenServer.freeze()
+
+      expect(await expectUnreachable(redisUrl(frozenServer.port), onTestFinished)).toMatch(/no response within 5 s/)
     } finally {
-      await hung.stop()
+      await frozenServer.stop()
     }
   })
 
-  it('a database that it does not have: nothing is kept in another one', async () => {
-    expect(await failing(`${urlOf(server.port)}/99`)).toMatch(/DB index is out of range; check the database number/)
+  it('run exits with 69 for an unknown database number, and does not fall back to database 0', async () => {
+    expect(await expectUnreachable(`${redisUrl(server.port)}/99`)).toMatch(
+      /DB index is out of range; check the database number/,
+    )
     expect(await redisCli(server.port, 'keys', '*')).toBe('')
   })
 
-  it('one that is no Cluster', async () => {
-    expect(await failing(`redis+cluster://127.0.0.1:${server.port}`)).toMatch(
+  it('run exits with 69 if a redis+cluster: URL names a standalone server', async () => {
+    expect(await expectUnreachable(`redis+cluster://127.0.0.1:${server.port}`)).toMatch(
       /not part of a Redis Cluster: use a redis: URL/,
     )
   })
 
-  it('a replica, when it is asked to write', async () => {
+  it('run exits with 69 if the server is a replica', async () => {
     const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(server.port))
     try {
-      const { code, stderr } = await placeOn(urlOf(replica.port)).holdfast('run', 'k', '--wait', '0s', '--', 'true')
+      const workspace = createWorkspaceOn(redisUrl(replica.port))
+
+      const { code, stderr } = await workspace.holdfast('run', 'k', '--wait', '0s', '--', 'true')
+
       expect(code).toBe(69)
       expect(stderr).toMatch(/this server is a replica/)
     } finally {
@@ -238,173 +286,186 @@ describe('a server that cannot be used gives 69 in one line:', () => {
   })
 })
 
-describe('TLS and sockets', () => {
-  it('rediss: trusts the authority that the URL names, and no other', async () => {
-    const at = createWorkspace()
-    const [cert, key] = [at.file('cert.pem'), at.file('key.pem')]
-    execFileSync(
-      programPath('openssl'),
-      [
-        ...['req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-days', '2'],
-        ...[
-          '-subj',
-          '/CN=localhost',
-          '-addext',
-          'subjectAltName=DNS:localhost,IP:127.0.0.1',
-          '-keyout',
-          key,
-          '-out',
-          cert,
-        ],
-      ],
-      { stdio: 'ignore' },
-    )
+describe('the CLI on Redis with TLS or a Unix socket', () => {
+  it('rediss: connects with the certificates that the URL names, and rejects the server without them', async () => {
+    const workspace = createWorkspace()
+    const cert = workspace.file('cert.pem')
+    const key = workspace.file('key.pem')
+    // One self-signed certificate serves as the CA, the server's certificate and the client's.
+    const request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2'.split(' ')
+    const subject = ['-subj', '/CN=localhost', '-addext', 'subjectAltName=DNS:localhost,IP:127.0.0.1']
+    execFileSync(programPath('openssl'), [...request, ...subject, '-keyout', key, '-out', cert], { stdio: 'ignore' })
     const port = await freePort()
-    const secure = await RedisServer.start(
+    const tlsServer = await RedisServer.start(
       ...['--tls-port', String(port), '--tls-cert-file', cert, '--tls-key-file', key, '--tls-ca-cert-file', cert],
     )
+
     try {
-      const store = (query: string) => `rediss://127.0.0.1:${port}${query}`
-      const mine = `?ca=${encodeURIComponent(cert)}&cert=${encodeURIComponent(cert)}&key=${encodeURIComponent(key)}`
-      expect(await at.holdfast('run', 'k', '--store', store(mine), '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-      const { code, stderr } = await runCliInProcess(at, 'ls', '--store', store(''))
+      const tlsUrl = `rediss://127.0.0.1:${port}`
+      const query = `?ca=${encodeURIComponent(cert)}&cert=${encodeURIComponent(cert)}&key=${encodeURIComponent(key)}`
+      expect(await workspace.holdfast('run', 'k', '--store', tlsUrl + query, '--', 'true')).toMatchObject({
+        code: 0,
+        stderr: '',
+      })
+
+      const { code, stderr } = await runCliInProcess(workspace, 'ls', '--store', tlsUrl)
       expect(code).toBe(69)
       expect(stderr).toMatch(/certificate.*\?ca=FILE, or /)
     } finally {
-      await secure.stop()
+      await tlsServer.stop()
     }
   })
 
-  it('rediss: accepts a self-signed certificate for another name only if a parameter says so', async () => {
-    const at = createWorkspace()
-    const [cert, key] = [at.file('cert.pem'), at.file('key.pem')]
+  it('rediss: accepts a self-signed certificate for another name only if the URL disables the check', async () => {
+    const workspace = createWorkspace()
+    const cert = workspace.file('cert.pem')
+    const key = workspace.file('key.pem')
     const request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=other'
     execFileSync(programPath('openssl'), [...request.split(' '), '-keyout', key, '-out', cert], { stdio: 'ignore' })
     const port = await freePort()
-    const secure = await RedisServer.start(
+    const tlsServer = await RedisServer.start(
       ...['--tls-port', String(port), '--tls-cert-file', cert, '--tls-key-file', key, '--tls-auth-clients', 'no'],
     )
+
     try {
-      const ls = (query: string) => runCliInProcess(at, 'ls', '--store', `rediss://127.0.0.1:${port}?${query}`)
-      const ca = `ca=${encodeURIComponent(cert)}`
-      const refused = (advice: string) => ({ code: 69, stderr: expect.stringContaining(advice) })
+      const ls = (query: string) => runCliInProcess(workspace, 'ls', '--store', `rediss://127.0.0.1:${port}?${query}`)
+      const caParameter = `ca=${encodeURIComponent(cert)}`
+      const rejectedWith = (advice: string) => ({ code: 69, stderr: expect.stringContaining(advice) })
+
       expect(await ls('ssl_cert_reqs=none')).toMatchObject({ code: 0 })
-      expect(await ls(`${ca}&ssl_check_hostname=false`)).toMatchObject({ code: 0 })
-      expect(await ls(ca)).toMatchObject(refused('ssl_check_hostname=false'))
-      expect(await ls('ssl_check_hostname=false')).toMatchObject(refused('ssl_cert_reqs=none'))
+      expect(await ls(`${caParameter}&ssl_check_hostname=false`)).toMatchObject({ code: 0 })
+      expect(await ls(caParameter)).toMatchObject(rejectedWith('ssl_check_hostname=false'))
+      expect(await ls('ssl_check_hostname=false')).toMatchObject(rejectedWith('ssl_cert_reqs=none'))
     } finally {
-      await secure.stop()
+      await tlsServer.stop()
     }
   })
 
-  it('redis://?socket= is a socket of this machine', async () => {
-    const at = createWorkspace()
-    const local = await RedisServer.start('--unixsocket', join(at.folder, 'redis.sock'))
+  it('redis://?socket= connects through a Unix socket', async () => {
+    const workspace = createWorkspace()
+    const socketServer = await RedisServer.start('--unixsocket', join(workspace.folder, 'redis.sock'))
     try {
-      at.env.HOLDFAST_STORE = `redis://?socket=${join(at.folder, 'redis.sock')}`
-      expect(await at.holdfast('run', 'k', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-      expect((await runCliInProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
+      workspace.env.HOLDFAST_STORE = `redis://?socket=${join(workspace.folder, 'redis.sock')}`
+
+      expect(await workspace.holdfast('run', 'k', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
+      expect((await runCliInProcess(workspace, 'ls', '--all')).stdout).toMatch(/\nk /)
     } finally {
-      await local.stop()
+      await socketServer.stop()
     }
   })
 })
 
-describe('through Sentinel', () => {
-  it('run, ls and doctor find the primary', async () => {
+describe('the CLI on Redis with Sentinel', () => {
+  it('run, ls and doctor work with one sentinel down, and an unknown primary name exits with 69', async () => {
     const replication = await RedisReplication.start()
     try {
-      // doctor accepts this much, and a stall of the primary causes no failover.
+      // With 10 s, a stall of the primary causes no failover. doctor would add a note for a longer time.
       for (const port of replication.sentinelPorts)
         await redisCli(port, 'sentinel', 'set', replication.name, 'down-after-milliseconds', '10000')
       const hosts = replication.sentinelPorts.map((port) => `127.0.0.1:${port}`)
-      const at = placeOn(
+      const workspace = createWorkspaceOn(
         `redis+sentinel://127.0.0.1:${await freePort()},${hosts.join(',')}/${replication.name}?replicas=1`,
       )
-      expect(await at.holdfast('run', 'k', '--', process.execPath, CLI_PATH, 'show', 'k')).toMatchObject({
+
+      expect(await workspace.holdfast('run', 'k', '--', process.execPath, CLI_PATH, 'show', 'k')).toMatchObject({
         code: 0,
         stdout: expect.stringMatching(/state {8}held/),
         stderr: '',
       })
-      expect((await runCliInProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
-      const { stdout } = await runCliInProcess(at, 'doctor')
+      expect((await runCliInProcess(workspace, 'ls', '--all')).stdout).toMatch(/\nk /)
+
+      const { stdout } = await runCliInProcess(workspace, 'doctor')
       expect(stdout).toMatch(/warning +127\.0\.0\.1:\d+ +sentinel +no response: connect ECONNREFUSED/)
       expect(stdout).toMatch(/ok +127\.0\.0\.1:\d+ +sentinel +quorum 2 of 3, down after 10 s, failover-timeout 5 s/)
       expect(stdout).toMatch(/note +- +replicas +1 connected, min-replicas-to-write 0/)
-      const unknown = await runCliInProcess(at, 'ls', '--store', `redis+sentinel://${hosts[0]}/other`)
-      expect(unknown.code).toBe(69)
-      expect(unknown.stderr).toMatch(/check the addresses of the sentinels and the name of the primary\n$/)
+
+      const unknownPrimary = await runCliInProcess(workspace, 'ls', '--store', `redis+sentinel://${hosts[0]}/other`)
+      expect(unknownPrimary.code).toBe(69)
+      expect(unknownPrimary.stderr).toMatch(/check the addresses of the sentinels and the name of the primary\n$/)
     } finally {
       await replication.stop()
     }
   })
 })
 
-describe('in a Cluster', () => {
-  it('run, ls and doctor work in a Cluster, and in the soak the demo', async () => {
+describe('the CLI on a Redis Cluster', () => {
+  it('run, ls and doctor (and demo, in the soak) work although the first seed node is down', async () => {
     const cluster = await RedisCluster.start()
     try {
       for (const port of cluster.ports) await redisCli(port, 'config', 'set', 'cluster-node-timeout', '10000')
-      const at = placeOn(`redis+cluster://127.0.0.1:${await freePort()},127.0.0.1:${cluster.ports[0]}`)
-      for (const key of ['a', 'b', 'c']) expect((await at.holdfast('run', key, '--', 'true')).code).toBe(0)
-      expect((await runCliInProcess(at, 'ls', '--all')).stdout).toMatch(/\na [^\n]*\nb [^\n]*\nc /)
+      const workspace = createWorkspaceOn(`redis+cluster://127.0.0.1:${await freePort()},127.0.0.1:${cluster.ports[0]}`)
+
+      for (const key of ['a', 'b', 'c']) expect((await workspace.holdfast('run', key, '--', 'true')).code).toBe(0)
+      expect((await runCliInProcess(workspace, 'ls', '--all')).stdout).toMatch(/\na [^\n]*\nb [^\n]*\nc /)
+
       if (SOAK) {
-        const demo = await at.holdfast('demo', '--store')
+        const demo = await workspace.holdfast('demo', '--store')
         expect(demo).toMatchObject({ code: 0, stderr: '' })
         expect(demo.stdout).toContain('rejected as stale')
       }
-      const { code, stdout } = await runCliInProcess(at, 'doctor')
+
+      const { code, stdout } = await runCliInProcess(workspace, 'doctor')
       expect(code).toBe(0)
       expect(stdout).toMatch(/ok +- +cluster +ok, 16384 of 16384 slots, 3 primaries/)
       expect(stdout).toMatch(/ok +- +cluster-node-timeout +10000 ms/)
-      expect(stdout.match(/ maxmemory-policy /g)).toHaveLength(3)
+      expect(stdout.match(/ maxmemory-policy /g)).toHaveLength(3) // one for each primary
     } finally {
       await cluster.stop()
     }
   })
 })
 
-describe('a quorum', () => {
-  it('works with one of three nodes down and one that hangs later; doctor says what may fail', async () => {
-    const others = [await RedisServer.start(), await RedisServer.start()]
+describe('the CLI on a quorum of Redis servers', () => {
+  it('run works with one of three nodes down, fails if another hangs, and doctor reports both states', async () => {
+    const otherServers = [await RedisServer.start(), await RedisServer.start()]
     try {
-      const ports = [server.port, ...others.map(({ port }) => port)]
-      const at = placeOn(`quorum:${ports.map(urlOf).join(',')},nodeTimeoutMs=3000`)
-      expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
-      if (SOAK) expect((await at.holdfast('demo', '--store')).stdout).toContain('the demo has no fence for this store')
-      await others[0]?.kill()
-      expect(await at.holdfast('run', 'k', '--', process.execPath, CLI_PATH, 'ls')).toMatchObject({
+      const ports = [server.port, ...otherServers.map(({ port }) => port)]
+      const workspace = createWorkspaceOn(`quorum:${ports.map(redisUrl).join(',')},nodeTimeoutMs=3000`)
+      expect((await workspace.holdfast('run', 'k', '--', 'true')).code).toBe(0)
+      if (SOAK)
+        expect((await workspace.holdfast('demo', '--store')).stdout).toContain('the demo has no fence for this store')
+
+      await otherServers[0]?.kill()
+      expect(await workspace.holdfast('run', 'k', '--', process.execPath, CLI_PATH, 'ls')).toMatchObject({
         code: 0,
         stdout: expect.stringMatching(/\nk /),
         stderr: '',
       })
-      const again = [process.execPath, CLI_PATH, 'run', 'k', '--wait', '0s', '--', 'true']
-      expect((await at.holdfast('run', 'k', '--', ...again)).code).toBe(75) // held, though one node fails at once
-      const { code, stdout } = await runCliInProcess(at, 'doctor')
-      expect(stdout).toMatch(/warning +- +nodes +2 of 3 responding, 2 required/)
-      expect(stdout).toMatch(/warning +node 1 +node +cannot reach/)
-      expect(stdout).toMatch(/warning +- +waitAfterLossMs +0 ms/)
-      expect(stdout).toMatch(/note: schedules: .*another store/)
-      expect(code).toBe(0)
-      await others[1]?.freeze()
-      const down = await at.holdfast('run', 'k', '--', 'true')
-      expect(down.code).toBe(69)
-      expect(down.stderr).toMatch(/no majority \(2\) of its 3 nodes can be reached: node 1: .*; node 2: /)
-      const none = await runCliInProcess(at, 'doctor')
-      expect(none.code).toBe(78)
-      expect(none.stdout).toMatch(/problem: nodes: no lease is granted or renewed until a majority \(2\) responds/)
-      expect(none.stdout).toMatch(/^G1 = mutual exclusion, .*A3 = durable store/m)
+      // The nested run finds the key held, although the dead node fails immediately.
+      const nestedRun = [process.execPath, CLI_PATH, 'run', 'k', '--wait', '0s', '--', 'true']
+      expect((await workspace.holdfast('run', 'k', '--', ...nestedRun)).code).toBe(75)
+
+      const doctorWithMajority = await runCliInProcess(workspace, 'doctor')
+      expect(doctorWithMajority.stdout).toMatch(/warning +- +nodes +2 of 3 responding, 2 required/)
+      expect(doctorWithMajority.stdout).toMatch(/warning +node 1 +node +cannot reach/)
+      expect(doctorWithMajority.stdout).toMatch(/warning +- +waitAfterLossMs +0 ms/)
+      expect(doctorWithMajority.stdout).toMatch(/note: schedules: .*another store/)
+      expect(doctorWithMajority.code).toBe(0)
+
+      await otherServers[1]?.freeze()
+      const runWithoutMajority = await workspace.holdfast('run', 'k', '--', 'true')
+      expect(runWithoutMajority.code).toBe(69)
+      expect(runWithoutMajority.stderr).toMatch(/no majority \(2\) of its 3 nodes can be reached: node 1: .*; node 2: /)
+
+      const doctorWithoutMajority = await runCliInProcess(workspace, 'doctor')
+      expect(doctorWithoutMajority.code).toBe(78)
+      expect(doctorWithoutMajority.stdout).toMatch(
+        /problem: nodes: no lease is granted or renewed until a majority \(2\) responds/,
+      )
+      expect(doctorWithoutMajority.stdout).toMatch(/^G1 = mutual exclusion, .*A3 = durable store/m)
     } finally {
-      await Promise.all(others.map((one) => one.stop()))
+      await Promise.all(otherServers.map((otherServer) => otherServer.stop()))
     }
   })
 
-  it('refuses two nodes that are one server, and doctor names them', async () => {
-    const at = placeOn(`quorum:${urlOf(server.port)}/1,${urlOf(server.port)}/2`)
-    const run = await at.holdfast('run', 'k', '--', 'true')
+  it('run rejects two nodes that are databases of the same server, and doctor names them', async () => {
+    const workspace = createWorkspaceOn(`quorum:${redisUrl(server.port)}/1,${redisUrl(server.port)}/2`)
+
+    const run = await workspace.holdfast('run', 'k', '--', 'true')
     expect(run.code).toBe(64)
     expect(run.stderr).toMatch(/must not be the same server as/)
-    const { code, stdout } = await runCliInProcess(at, 'doctor')
+
+    const { code, stdout } = await runCliInProcess(workspace, 'doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +- +same server +node 0 and node 1 +G1/)
     expect(stdout).toMatch(/warning +- +nodes +2 of 2 responding, 2 required/)

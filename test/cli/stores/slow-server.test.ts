@@ -1,4 +1,5 @@
-// New processes on servers whose answers are 2.3 s late, also those of the login.
+// New processes must be able to use a slow server. A proxy delays each response by 2.3 s, so authentication with
+// several round trips takes longer than the CLI's connect timeout of 5 s.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
@@ -12,52 +13,57 @@ import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
 import { createWorkspace } from '../harness.js'
 
-interface Started {
+interface Deployment {
   readonly servers: readonly { readonly port: number; stop(): Promise<unknown> }[]
-  urlOf(addresses: readonly string[]): string
+  buildUrl(addresses: readonly string[]): string
 }
 
-/** The login with a password takes three round trips. */
-async function postgres(): Promise<Started> {
+/** Requires a SCRAM password, with which authentication takes three round trips. */
+async function startPostgres(): Promise<Deployment> {
   const server = await PostgresServer.start({ settings: ["password_encryption = 'scram-sha-256'"] })
   await server.sql("create role app superuser login password 'p'")
-  const rules = 'host all app 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n'
-  writeFileSync(join(server.folder, 'data', 'pg_hba.conf'), rules)
+  const hbaRules = 'host all app 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n'
+  writeFileSync(join(server.folder, 'data', 'pg_hba.conf'), hbaRules)
   await server.restart()
-  return { servers: [server], urlOf: ([at]) => `postgres://app:p@${at}/postgres` }
+  return { servers: [server], buildUrl: ([address]) => `postgres://app:p@${address}/postgres` }
 }
 
-const OTHERS: Record<string, () => Promise<Started>> = {
-  mysql: async () => ({ servers: [await MysqlServer.start()], urlOf: ([at]) => `mysql://root@${at}/test` }),
-  etcd: async () => ({ servers: [await EtcdServer.start()], urlOf: ([at]) => `etcd://${at}` }),
-  nats: async () => ({ servers: [await NatsServer.start()], urlOf: ([at]) => `nats://${at}` }),
+const SOAK_DEPLOYMENTS: Record<string, () => Promise<Deployment>> = {
+  mysql: async () => ({
+    servers: [await MysqlServer.start()],
+    buildUrl: ([address]) => `mysql://root@${address}/test`,
+  }),
+  etcd: async () => ({ servers: [await EtcdServer.start()], buildUrl: ([address]) => `etcd://${address}` }),
+  nats: async () => ({ servers: [await NatsServer.start()], buildUrl: ([address]) => `nats://${address}` }),
   redis: async () => ({
     servers: [await RedisServer.start('--requirepass', 'p')],
-    urlOf: ([at]) => `redis://:p@${at}`,
+    buildUrl: ([address]) => `redis://:p@${address}`,
   }),
   quorum: async () => ({
     servers: await Promise.all([1, 2, 3].map(() => RedisServer.start())),
-    urlOf: (all) => `quorum:${all.map((at) => `redis://${at}`)},waitAfterLossMs=0`,
+    buildUrl: (addresses) => `quorum:${addresses.map((address) => `redis://${address}`)},waitAfterLossMs=0`,
   }),
 }
 
 const isSoak = Boolean(process.env.HOLDFAST_SOAK)
-const MORE_COMMANDS = [
+const SOAK_COMMANDS = [
   ['show', 'report'],
   ['revoke', 'export'],
   ['run', 'free', '--wait', '0s', '--', 'true'],
 ]
 
-it.for(Object.entries({ postgres, ...(isSoak && OTHERS) }))(
-  'on a slow %s, the commands work, and a single attempt with a new pool gets the lease',
-  async ([, start], { onTestFinished }) => {
-    const { servers, urlOf } = await start()
+it.for(Object.entries({ postgres: startPostgres, ...(isSoak && SOAK_DEPLOYMENTS) }))(
+  'on a slow %s, CLI commands succeed, and tryAcquire on a new connection gets the lease',
+  async ([, startDeployment], { onTestFinished }) => {
+    const { servers, buildUrl } = await startDeployment()
     const proxies = await Promise.all(servers.map(({ port }) => tcpProxy({ port })))
-    const addressesOf = (all: readonly { port: number }[]) => all.map(({ port }) => `127.0.0.1:${port}`)
-    const slowUrl = urlOf(addressesOf(proxies))
-    const quick = await openStoreUrl(urlOf(addressesOf(servers)))
-    await quick.ready?.()
-    const holder = createLeases({ store: quick.store, ttlMs: 120_000, drainMs: 0, onEvent() {} })
+    const toAddresses = (targets: readonly { port: number }[]) => targets.map(({ port }) => `127.0.0.1:${port}`)
+    const slowUrl = buildUrl(toAddresses(proxies))
+
+    // This holder bypasses the proxies. It holds the keys that the commands list, show and revoke.
+    const directConnection = await openStoreUrl(buildUrl(toAddresses(servers)))
+    await directConnection.ready?.()
+    const holder = createLeases({ store: directConnection.store, ttlMs: 120_000, drainMs: 0, onEvent() {} })
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
     onTestFinished(async () => {
       await holder.close().catch(() => {})
@@ -65,18 +71,21 @@ it.for(Object.entries({ postgres, ...(isSoak && OTHERS) }))(
     })
     await holder.acquire(['report', 'export'], { waitMs: 60_000 })
 
-    const at = createWorkspace()
-    const commands = [['ls'], ...(isSoak ? MORE_COMMANDS : [])]
-    const results = Promise.all(
-      commands.map(([command = '', ...args]) => at.holdfast(command, '--store', slowUrl, ...args)),
+    // The commands and the new client connect concurrently.
+    const workspace = createWorkspace()
+    const commands = [['ls'], ...(isSoak ? SOAK_COMMANDS : [])]
+    const pendingResults = Promise.all(
+      commands.map(([command = '', ...args]) => workspace.holdfast(command, '--store', slowUrl, ...args)),
     )
-    const newcomer = createLeases({ store: (await openStoreUrl(slowUrl)).store })
-    const lease = await newcomer.tryAcquire('import').catch((error) => error)
+    const newClient = createLeases({ store: (await openStoreUrl(slowUrl)).store })
+    const lease = await newClient.tryAcquire('import').catch((error) => error)
+
     expect(lease).toMatchObject({ held: true })
     lease.detach()
-    expect(await results).toMatchObject(commands.map(() => ({ code: 0, stderr: '' })))
-    expect((await results)[0]?.stdout).toMatch(/\nreport /)
+    expect(await pendingResults).toMatchObject(commands.map(() => ({ code: 0, stderr: '' })))
+    expect((await pendingResults)[0]?.stdout).toMatch(/\nreport /)
+
     for (const proxy of proxies) proxy.heal()
-    await newcomer.close()
+    await newClient.close()
   },
 )

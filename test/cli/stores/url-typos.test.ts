@@ -1,12 +1,12 @@
-// Typos in a store URL that can select different locks from the application's.
+// The CLI warns about typos in a store URL that can make it use different locks from the application.
 import { afterAll, beforeEach, expect, it, vi } from 'vitest'
 import { warnAboutUrlTypos } from '../../../src/cli/stores/url-warnings.js'
 import { systemClock } from '../../../src/core/clock.js'
 import { captureWarnings } from '../../core/capture-warnings.js'
 
-// A warning is printed only once a minute.
-let minutes = 0
-beforeEach(() => void vi.spyOn(systemClock, 'monoMs').mockReturnValue(++minutes * 60_000))
+// Each warning is printed only once a minute, so the clock advances by a minute before each test.
+let elapsedMinutes = 0
+beforeEach(() => void vi.spyOn(systemClock, 'monoMs').mockReturnValue(++elapsedMinutes * 60_000))
 afterAll(() => void vi.restoreAllMocks())
 
 it.each([
@@ -18,19 +18,23 @@ it.each([
   ['redis://db?holdfast.prefix=secret\r&db=1', 'a line break'],
   ['sqlite:secret.db\n', 'a line break'],
   ['sqlite:secret.db ', 'ends with a space'],
-])('the typo in %j prints a warning that quotes nothing of the URL', (url, text) => {
-  const printed = captureWarnings()
+])('the typo in %j prints a warning that does not quote the URL', (url, typoDescription) => {
+  const warnings = captureWarnings()
+
   warnAboutUrlTypos(url)
-  expect(printed).toEqual([expect.stringContaining(text)])
-  expect(printed.join()).toContain('first stop the jobs')
-  expect(printed.join()).not.toContain('secret')
+
+  expect(warnings).toEqual([expect.stringContaining(typoDescription)])
+  expect(warnings.join()).toContain('first stop the jobs')
+  expect(warnings.join()).not.toContain('secret')
 })
 
 it.each(['postgres://me:a?b=c@db/a?sslmode=require', 'redis://db?password=why?', 'sqlite:my leases.db'])(
-  '%s is not taken for a typo',
+  'the valid URL %s prints no warning',
   (url) => {
-    const printed = captureWarnings()
+    const warnings = captureWarnings()
+
     warnAboutUrlTypos(url)
-    expect(printed).toEqual([])
+
+    expect(warnings).toEqual([])
   },
 )

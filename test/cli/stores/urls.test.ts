@@ -1,4 +1,5 @@
-// Parsing of store URLs, and the messages for invalid ones, which never contain a password.
+// How the CLI parses Redis and quorum URLs, its errors for invalid ones, which never contain a password, and its
+// warnings about TLS parameters that have less effect than they suggest.
 import { describe, expect, it } from 'vitest'
 import { CliError } from '../../../src/cli/exit.js'
 import { openStoreUrl } from '../../../src/cli/stores/index.js'
@@ -9,13 +10,17 @@ import { parseRedisUrl } from '../../../src/cli/stores/redis/open.js'
 import { captureWarnings } from '../../core/capture-warnings.js'
 import { createWorkspace } from '../harness.js'
 
-const server = (host: string, port = 6_379) => ({ is: 'server', host: { host, port } })
+const singleServer = (host: string, port = 6_379) => ({ is: 'server', host: { host, port } })
 
 describe('a Redis URL', () => {
   it.each<[string, object, string]>([
-    ['redis://h', { db: 0, user: undefined, password: undefined, tls: undefined, at: server('h') }, 'redis://h:6379/0'],
-    ['REDIS://h:1/', { db: 0, at: server('h', 1) }, 'redis://h:1/0'],
-    ['redis://h/7', { db: 7, at: server('h') }, 'redis://h:6379/7'],
+    [
+      'redis://h',
+      { db: 0, user: undefined, password: undefined, tls: undefined, at: singleServer('h') },
+      'redis://h:6379/0',
+    ],
+    ['REDIS://h:1/', { db: 0, at: singleServer('h', 1) }, 'redis://h:1/0'],
+    ['redis://h/7', { db: 7, at: singleServer('h') }, 'redis://h:6379/7'],
     ['redis://u:p@h', { user: 'u', password: 'p' }, 'redis://h:6379/0'],
     ['redis://default:@h', { user: undefined, password: undefined }, 'redis://h:6379/0'],
     ['redis://default@h', { user: undefined, password: undefined }, 'redis://h:6379/0'],
@@ -24,14 +29,14 @@ describe('a Redis URL', () => {
     ['redis://:p@h', { user: undefined, password: 'p' }, 'redis://h:6379/0'],
     ['redis://u%3A%40:p%2F%3F%23%25%40%2C%C3%BC@h', { user: 'u:@', password: 'p/?#%@,ü' }, 'redis://h:6379/0'],
     ['redis://u:a:b@c@h', { user: 'u', password: 'a:b@c' }, 'redis://h:6379/0'],
-    ['redis://[::1]:70', { at: server('::1', 70) }, 'redis://[::1]:70/0'],
+    ['redis://[::1]:70', { at: singleServer('::1', 70) }, 'redis://[::1]:70/0'],
     [
       'redis://?socket=/run/r%20s.sock',
       { at: { is: 'socket', path: '/run/r s.sock' } },
       'redis:///0?socket=/run/r s.sock',
     ],
     ['redis://:p@/2?socket=/s', { db: 2, password: 'p', at: { is: 'socket', path: '/s' } }, 'redis:///2?socket=/s'],
-    ['rediss://h', { tls: {}, at: server('h') }, 'rediss://h:6379/0'],
+    ['rediss://h', { tls: {}, at: singleServer('h') }, 'rediss://h:6379/0'],
     [
       'redis+sentinel://u:p@a,b:2/main/3?sentinelPassword=s%26',
       {
@@ -65,16 +70,18 @@ describe('a Redis URL', () => {
       },
       'redis+cluster://a:6379,b:2',
     ],
-  ])('%s', (url, target, shown) => {
-    const read = parseRedisUrl(url)
-    expect(read.target).toMatchObject(target)
-    expect(read.shown).toBe(shown)
+  ])('%s is parsed into a connection target, and displayed without credentials', (url, target, displayUrl) => {
+    const parsed = parseRedisUrl(url)
+
+    expect(parsed.target).toMatchObject(target)
+    expect(parsed.shown).toBe(displayUrl)
   })
 
-  it('has options of the store', () => {
+  it("sets the store's options from its query, in which + is not a space", () => {
     const { options } = parseRedisUrl(
       'redis://h?prefix=%7Bjobs%7D%3A&replicas=1&replicasTimeoutMs=50&retentionMs=0&endedRetentionMs=9',
     )
+
     expect(options).toEqual({
       prefix: '{jobs}:',
       replicas: 1,
@@ -96,8 +103,8 @@ it.each([
   ['rediss://[::1]', undefined],
   ['rediss+sentinel://db.example/main', undefined],
   ['rediss+cluster://db.example', undefined],
-])('the name in the TLS handshake of %s is %s', (url, name) => {
-  expect(parseRedisUrl(url).target.tls?.servername).toBe(name)
+])('for %s, the TLS server name (SNI) is %s', (url, serverName) => {
+  expect(parseRedisUrl(url).target.tls?.servername).toBe(serverName)
 })
 
 describe('a quorum URL', () => {
@@ -109,12 +116,12 @@ describe('a quorum URL', () => {
       { waitAfterLossMs: 30_000, nodeTimeoutMs: 5 },
     ],
     ['quorum:redis://:p%252C@a?prefix=x', ['redis://:p%252C@a?prefix=x'], {}],
-  ])('%s', (url, urls, options) => {
+  ])('%s is split into the URLs of its nodes and its options', (url, urls, options) => {
     expect(parseQuorumUrl(url)).toEqual({ urls, options })
   })
 })
 
-describe('is refused with 64, with the part and what to do:', () => {
+describe('an invalid store URL', () => {
   it.each<[string, RegExp]>([
     ['redis:secret', /^"\/\/" is missing after redis:; a redis: URL looks like redis:\/\//],
     ['redis://', /^the host is missing/],
@@ -191,11 +198,12 @@ describe('is refused with 64, with the part and what to do:', () => {
     ['quorum:redis://:secret@a,waitAfterLossMs=5s', /^the option waitAfterLossMs/],
     ['quorum:redis://:secret@a,nodeTimeoutMs=5,nodeTimeoutMs=6', /is given twice/],
     ['quorum:sqlite:FOLDER/a.db,sqlite:FOLDER/b.db,waitAfterLossMs=5', /^in the quorum: URL, .*keptForMs/],
-  ])('%s', async (url, message) => {
+  ])('%s is rejected with exit code 64, and the error names the mistake but not the password', async (url, message) => {
     const error = await openStoreUrl(url.replaceAll('FOLDER', createWorkspace().folder)).then(
       ({ store }) => store.close(),
       (thrown: unknown) => thrown,
     )
+
     expect(error).toBeInstanceOf(CliError)
     expect(error).toMatchObject({ exitCode: 64, message: expect.stringMatching(message) })
     expect((error as Error).message).not.toMatch(/secret|sec%|hidden/)
@@ -211,8 +219,10 @@ it.each<[string, (url: string) => unknown, string]>([
     parseMysqlUrl,
     'does not check the host name .* sslmode=VERIFY_IDENTITY',
   ],
-])('%s is weaker than it looks, so a warning names the spelling that works', (url, read, text) => {
-  const printed = captureWarnings()
-  read(url)
-  expect(printed).toEqual([expect.stringMatching(text)])
+])('%s is less secure than it looks, so a warning names the parameter that works', (url, parse, pattern) => {
+  const warnings = captureWarnings()
+
+  parse(url)
+
+  expect(warnings).toEqual([expect.stringMatching(pattern)])
 })

@@ -1,4 +1,5 @@
-// The paths of SQLite URLs on Windows, with the rules for Windows paths that Node has on every system.
+// How a SQLite URL maps to a file on Windows. The tests run on any system, because they replace `node:path` with
+// Node's `path.win32`.
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { pathToSqliteUrl, sqliteUrlToPath } from '../../../src/cli/stores/sqlite/url.js'
 
@@ -18,5 +19,6 @@ it.each([
 ])('on Windows, %s names the file %s', (url, path) => {
   const spy = vi.spyOn(process, 'platform', 'get').mockReturnValue('win32')
   onTestFinished(() => spy.mockRestore())
+
   expect(sqliteUrlToPath(url)).toBe(path)
 })
