@@ -77,7 +77,7 @@ describe('the CLI with node-redis', () => {
     expect(stderr).toMatch(/the server requires a password/)
   })
 
-  // In the full run, silent-member.test.ts runs a command with this client through Sentinel and in a Cluster.
+  // In the full run, unresponsive-hosts.test.ts runs a command with this client through Sentinel and in a Cluster.
   it.runIf(SOAK)('works through Sentinel', async () => {
     const replication = await RedisReplication.start()
     cleanups.push(() => replication.stop())
