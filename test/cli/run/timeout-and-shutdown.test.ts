@@ -3,7 +3,7 @@
 import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { waitUntil } from '../../servers/waiting.js'
-import { createWorkspace, type Workspace } from '../harness.js'
+import { createWorkspace, startOnTerminal, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 /** Logs its start, and then runs until the test creates the file `go`. */
@@ -132,8 +132,9 @@ it("schedule prints the library's warning about an abandoned run only once", asy
 })
 
 it('schedule accepts a cron pattern that AWS reads differently, and warns about it', async () => {
-  const scheduler = createWorkspace().start('schedule', 'k', '0 12 * * ? *', '--', 'true')
+  // On a terminal, the CLI prints the time of the next run when the schedule starts.
+  const scheduler = startOnTerminal(createWorkspace(), "schedule k '0 12 * * ? *' -- true")
 
-  await waitUntil('the warning is printed', () => scheduler.stderr().includes('is ambiguous: AWS'))
-  scheduler.kill('SIGTERM')
+  await waitUntil('the schedule has started', () => scheduler.stdout().includes('the next run is at'))
+  expect(scheduler.stdout()).toMatch(/warning: .* is ambiguous: AWS/)
 })

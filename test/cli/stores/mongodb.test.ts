@@ -171,6 +171,7 @@ describe('the CLI on a MongoDB server', () => {
       const result = await createWorkspaceAs('readWrite', 'shop').holdfast('demo', '--store')
 
       expect(result).toMatchObject({ code: 0, stderr: '' })
+      expect(result.stdout).toContain('rejected as stale')
       expect(await listCollectionNames(admin.db('shop'))).toEqual(['holdfast_leases'])
     })
 })

@@ -109,7 +109,7 @@ describe('the CLI on MySQL or MariaDB', () => {
     const { code, stdout } = await createMysqlWorkspace().holdfast('demo', '--store')
 
     expect(code).toBe(0)
-    expect(stdout).toMatch(/stale|refused/i)
+    expect(stdout).toContain('rejected as stale')
     expect(await sql("SHOW TABLES LIKE '%registers%'")).toEqual([])
     expect(await sql("SHOW TABLES LIKE '%fence%'")).toEqual([])
   })

@@ -190,7 +190,10 @@ describe('a password in a Redis URL', () => {
     await waitUntil('the command runs', () => workspace.lines('started').length > 0)
 
     expect(workspace.processes().length).toBeGreaterThanOrEqual(3) // holdfast, its watchdog and the command
-    for (const { command } of workspace.processes()) expect(command).not.toContain('wörd')
+    for (const { command } of workspace.processes()) {
+      expect(command).not.toContain('wörd')
+      expect(command).not.toContain(encodeURIComponent('wörd'))
+    }
 
     releaseHolders(workspace)
     expect(await run.exited).toMatchObject({ code: 0, stderr: '', stdout: '' })
