@@ -1,20 +1,21 @@
-// A change log whose contents are an array that the test appends to.
+// A change log whose contents are an array that the test appends to. A position in the log is an index of that array.
 import { vi } from 'vitest'
 import type { ChangeSourceBackend, RowChange } from '../../../src/cache/follow/types.js'
 
+/** The source also exposes the methods of its log, so that a test can inspect or replace their mocks. */
 export function createChangeSource(changes: RowChange[]) {
-  const read = vi.fn(async (at: string) => ({ changes: changes.slice(+at), position: `${changes.length}`, ageMs: 0 }))
-  const maintain = vi.fn(async () => {})
-  const inspect = vi.fn(async () => ({ structure: '', partitions: '', isBlind: false }))
-  const release = async () => {}
   const log = {
     id: 'log',
     end: async () => `${changes.length}`,
-    read,
+    read: vi.fn(async (position: string) => ({
+      changes: changes.slice(+position),
+      position: `${changes.length}`,
+      ageMs: 0,
+    })),
     rewind: async () => '0',
-    maintain,
-    inspect,
-    release,
+    maintain: vi.fn(async () => {}),
+    inspect: vi.fn(async () => ({ structure: '', partitions: '', isBlind: false })),
+    release: async () => {},
   }
   return { kind: 'change-source', open: async () => log, ...log } satisfies ChangeSourceBackend
 }

@@ -1,4 +1,5 @@
-// Namespaces with the same name share their loads, but each gets only values of its own shape.
+// Namespaces with the same name share their loads, but each gets only values of its own shape: its `shapeVersion` and
+// its codec.
 import { expect, it } from 'vitest'
 import type { NamespaceOptions } from '../../../src/cache/index.js'
 import { sleep } from '../../../src/core/sleep.js'
@@ -9,12 +10,13 @@ type Options = NamespaceOptions<number, string>
 
 const LOAD_MS = 50
 
-function openVersions(ofOlder: Options, ofNewer: Options) {
+/** Opens two namespaces with the same name in one cache. Their loaders return 'older' and 'newer'. */
+function openTwoVersions(olderOptions: Options, newerOptions: Options) {
   const clock = new VirtualClock()
   const cache = openCache({ clock })
-  const open = (value: string, options: Options) =>
+  const openNamespace = (value: string, options: Options) =>
     cache.namespace('users', { load: () => sleep(clock, LOAD_MS).then(() => value), ...options })
-  return { clock, older: open('older', ofOlder), newer: open('newer', ofNewer) }
+  return { clock, older: openNamespace('older', olderOptions), newer: openNamespace('newer', newerOptions) }
 }
 
 it.each<[string, Options]>([
@@ -23,22 +25,28 @@ it.each<[string, Options]>([
 ])(
   'concurrent reads of namespaces that differ in their %s get their own values, with one load each',
   async (_, options) => {
-    const { clock, older, newer } = openVersions({}, options)
+    const { clock, older, newer } = openTwoVersions({}, options)
+
     const reads = range(3).flatMap(() => [older.get(42), newer.get(42)])
+
     expect(await clock.advanceUntil(Promise.all(reads))).toEqual(range(3).flatMap(() => ['older', 'newer']))
-    expect([older.stats.loads, newer.stats.loads]).toEqual([1, 1])
+    expect(older.stats.loads).toBe(1)
+    expect(newer.stats.loads).toBe(1)
   },
 )
 
-it('a read finishes although a namespace of another shape loads its keys without a pause', async () => {
-  const { clock, older, newer } = openVersions({ ttlMs: 0 }, { shapeVersion: 2 })
+it('a read is not starved by a namespace of another shape that loads the same key continuously', async () => {
+  const { clock, older, newer } = openTwoVersions({ ttlMs: 0 }, { shapeVersion: 2 })
   const reads: Promise<unknown>[] = []
-  let values: string[] | undefined
+  let newerValues: string[] | undefined
+
+  // `older` caches nothing, and its reads come faster than its loads finish, so one of its loads is always running.
   for (const step of range(20)) {
     reads.push(older.get(1))
-    if (step === 1) reads.push(newer.getMany([1, 1]).then((found) => (values = found)))
+    if (step === 1) reads.push(newer.getMany([1, 1]).then((values) => (newerValues = values)))
     await clock.advance(LOAD_MS * 0.4)
   }
-  expect(values).toEqual(['newer', 'newer'])
+
+  expect(newerValues).toEqual(['newer', 'newer'])
   await clock.advanceUntil(Promise.all(reads))
 })

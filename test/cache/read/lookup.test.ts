@@ -8,17 +8,24 @@ import { openCache, range } from '../helpers.js'
 it('the remembered tags are dropped when there are 50,000, and the next hit remembers its tags again', async () => {
   const clock = new VirtualClock()
   const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
+  const singleTagId = -1
   const manyTags = range(500).map(String)
-  const tags = (id: number) => (id < 0 ? ['single'] : manyTags)
+  const tags = (id: number) => (id === singleTagId ? ['single'] : manyTags)
   const rows = openCache({ clock, store }).namespace('rows', { load: (id: number) => id, tags })
-  const read = vi.spyOn(store, 'read')
-  const roundTripsOfHit = async () => {
-    read.mockClear()
-    await rows.get(-1)
-    return read.mock.calls.length
+  const storeRead = vi.spyOn(store, 'read')
+  const countRoundTripsOfHit = async () => {
+    storeRead.mockClear()
+    await rows.get(singleTagId)
+    return storeRead.mock.calls.length
   }
-  await rows.getMany([-1, ...range(101)])
-  expect([await roundTripsOfHit(), await roundTripsOfHit()]).toEqual([2, 1])
+
+  // Tags are remembered at an entry's first hit, not when it is loaded.
+  await rows.getMany([singleTagId, ...range(101)])
+  expect(await countRoundTripsOfHit()).toBe(2)
+  expect(await countRoundTripsOfHit()).toBe(1)
+
+  // Hits on 101 entries with 500 tags each exceed the limit.
   await rows.getMany(range(101))
-  expect([await roundTripsOfHit(), await roundTripsOfHit()]).toEqual([2, 1])
+  expect(await countRoundTripsOfHit()).toBe(2)
+  expect(await countRoundTripsOfHit()).toBe(1)
 })

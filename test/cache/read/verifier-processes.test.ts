@@ -1,4 +1,5 @@
-// `verifyRate` with one reading and two writing processes on Redis.
+// `verifyRate` with one reading and two writing processes on Redis. A check that runs between another process's commit
+// and its invalidation sees a mismatch, but must not report it.
 import { expect, it, onTestFinished } from 'vitest'
 import { bundleProgram } from '../../bundle-program.js'
 import { RedisServer } from '../../servers/redis.js'
@@ -6,28 +7,34 @@ import { waitUntil } from '../../servers/waiting.js'
 import { RemoteProcess } from '../remote.js'
 import type { Program } from './verifying-process.js'
 
-it('100,000 verified reads beside correct writers report nothing, and a forgotten invalidation is found', async () => {
+/** The reader caches the ids 0 to 499, and the correct writes change only 0 to 99. */
+const FORGOTTEN_ID = 499
+
+it('100,000 verified reads during correct writes report nothing, and a forgotten invalidation is found', async () => {
   const redis = await RedisServer.start()
   const program = await bundleProgram(new URL('verifying-process.ts', import.meta.url))
-  const start = () => new RemoteProcess<Program>(program, [redis.port])
-  const [reader, ...writers] = [start(), start(), start()]
+  const startProcess = () => new RemoteProcess<Program>(program, [redis.port])
+  const reader = startProcess()
+  const writers = [startProcess(), startProcess()] as const
   onTestFinished(() => {
-    for (const each of [reader, ...writers]) each.kill()
+    for (const remote of [reader, ...writers]) remote.kill()
     return redis.stop()
   })
   // A writer that starts late would miss the reads.
   await Promise.all(writers.map((writer) => writer.call('connect')))
-  const writes = writers.map((writer) => writer.call('writeCorrectly'))
+
+  const writeCounts = writers.map((writer) => writer.call('writeCorrectly'))
   await reader.call('readUntilVerified', 100_000)
   for (const writer of writers) await writer.call('stopWriting')
-  expect(Math.min(...(await Promise.all(writes)))).toBeGreaterThan(10)
+  expect(Math.min(...(await Promise.all(writeCounts)))).toBeGreaterThan(10)
 
-  await reader.call('recheckAtOnce')
-  // Its report comes after the second checks of all earlier differences.
-  await writers[0].call('writeWithoutInvalidation', 499)
-  await waitUntil('a report', async () => (await reader.call('read', 499)).events.length > 0, 60_000)
-  expect(await reader.call('read', 499)).toEqual({
-    value: 1,
-    events: [{ type: 'stale-entry', namespace: 'counters', key: 499, ageMs: expect.any(Number) }],
-  })
+  // The forgotten invalidation is reported after the second checks of all earlier mismatches, so any false report would
+  // be among the events by then.
+  await reader.call('skipRecheckDelay')
+  await writers[0].call('writeWithoutInvalidation', FORGOTTEN_ID)
+  await waitUntil('a report', async () => (await reader.call('read', FORGOTTEN_ID)).events.length > 0, 60_000)
+
+  const { value, events } = await reader.call('read', FORGOTTEN_ID)
+  expect(value).toBe(1)
+  expect(events).toEqual([{ type: 'stale-entry', namespace: 'counters', key: FORGOTTEN_ID, ageMs: expect.any(Number) }])
 })

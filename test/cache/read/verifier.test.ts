@@ -1,4 +1,5 @@
-// `verifyRate`, in virtual time.
+// `verifyRate` finds forgotten invalidations. It loads a sample of the hits again in the background (a check), and
+// reports an entry that differs from the database both then and at a second check 10 seconds later.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { PassThrough } from 'node:stream'
 import { expect, it, vi } from 'vitest'
@@ -9,38 +10,51 @@ import { memoryStore } from '../../../src/stores/memory/index.js'
 import { seededRandom, VirtualClock } from '../../../src/testing/index.js'
 import { Gate, openCache, type Row, range, Table, versionOf } from '../helpers.js'
 
-function world(options: NamespaceOptions<number, Row | undefined> = {}, ofCache: CacheOptions = { verifyRate: 1 }) {
-  const clock = (ofCache.clock as VirtualClock | undefined) ?? new VirtualClock()
-  const cache = openCache({ clock, random: seededRandom(1), ...ofCache })
+const UNTIL_AFTER_SECOND_CHECK_MS = 10_100
+
+function setUp(
+  namespaceOptions: NamespaceOptions<number, Row | undefined> = {},
+  cacheOptions: CacheOptions = { verifyRate: 1 },
+) {
+  const clock = (cacheOptions.clock as VirtualClock | undefined) ?? new VirtualClock()
+  const cache = openCache({ clock, random: seededRandom(1), ...cacheOptions })
   const table = new Table()
-  const users = cache.namespace('users', { load: table.load, ...options })
-  /** Caches row 1, changes it without an invalidation, and has a hit on it. */
-  const forget = async () => {
+  const users = cache.namespace('users', { load: table.load, ...namespaceOptions })
+
+  /**
+   * Caches row 1, changes it without an invalidation, and reads the stale entry. This takes three loads: the miss, the
+   * check of a hit before the change, and the check that finds the mismatch.
+   */
+  const forgetInvalidation = async () => {
     await users.get(1)
     await clock.advance(1)
     await users.get(1)
     await clock.advance(1)
+
     table.write(1)
     expect(await versionOf(users.get(1))).toBe(1)
     await clock.advance(1)
   }
-  return { clock, cache, table, users, forget }
+  return { clock, cache, table, users, forgetInvalidation }
 }
 
-type World = ReturnType<typeof world>
+type Fixture = ReturnType<typeof setUp>
 
 it.each(['eventual', 'read-after-write', 'strong', 'owners'] as const)(
-  'with %s, a forgotten invalidation is made up for and reported after 10 s',
-  async (level) => {
+  'with %s, an entry whose invalidation was forgotten is reported and invalidated after 10 s',
+  async (mode) => {
     const clock = new VirtualClock()
     const owners = createLeases({ store: memoryStore({ clock }), clock }).partition('users', { count: 1 })
     await clock.advance(1_000)
-    const options = level === 'owners' ? { owners } : { consistency: level }
-    const { cache, users, forget } = world({ ...options, verifyRate: 1 }, { clock })
-    await forget()
+    const options = mode === 'owners' ? { owners } : { consistency: mode }
+    const { cache, users, forgetInvalidation } = setUp({ ...options, verifyRate: 1 }, { clock })
+
+    await forgetInvalidation()
     await clock.advance(9_990)
     expect(cache.events).toEqual([])
+
     await clock.advance(100)
+    // Expiry jitter can make the estimated age too high by 6 s, a tenth of the TTL.
     expect(cache.events).toEqual([
       { type: 'stale-entry', namespace: 'users', key: 1, ageMs: expect.toSatisfy((ms) => ms >= 10_000 && ms < 16_100) },
     ])
@@ -48,147 +62,198 @@ it.each(['eventual', 'read-after-write', 'strong', 'owners'] as const)(
   },
 )
 
-it('it is off by default, a namespace can opt out, and the rate is the share of hits that are loaded again', async () => {
-  for (const [options, ofCache, loads] of [
-    [{}, {}, 0],
-    [{ verifyRate: 0 }, { verifyRate: 1 }, 0],
-    [{}, { verifyRate: 0.1 }, 100],
-  ] as const) {
-    const { clock, table, users } = world(options, ofCache)
-    await users.getMany(range(1_000))
-    await clock.advance(1)
-    expect(table.loads).toBe(1_000)
-    await users.getMany(range(1_001))
-    await clock.advance(1)
-    expect(Math.abs(table.loads - 1_001 - loads)).toBeLessThanOrEqual(loads * 0.3)
-  }
-})
-
-it('a late invalidation, a newer entry, a reverted write and another order of fields are not reported', async () => {
-  const late = world()
-  await late.forget()
-  await late.clock.advance(9_000)
-  await late.users.invalidate(1)
-  await late.users.get(1)
-  late.table.write(1) // The second check must not blame the new entry, whose invalidation is on its way.
-  await late.clock.advance(5_000)
-
-  let loads = 0
-  const reverted = world({ load: (id) => ({ id, version: 1, org: ++loads === 2 ? 'b' : 'a' }) })
-  let turn = 0
-  const reordered = world({ load: (id) => (turn++ ? { org: 'a', version: 1, id } : { id, version: 1, org: 'a' }) })
-  for (const { forget, clock } of [reverted, reordered]) await forget().then(() => clock.advance(20_000))
-  expect([late, reverted, reordered].flatMap(({ cache }) => cache.events)).toEqual([])
-})
-
-it('an invalidation during the second load prevents the report', async () => {
-  const { clock, cache, table, users, forget } = world()
-  await forget()
-  const gate = table.holdNextLoad()
-  await clock.advance(10_100)
-  await users.invalidate(1)
-  gate.open()
+it.each<[string, { verifyRate?: number }, CacheOptions, number]>([
+  ['no hit is checked by default', {}, {}, 0],
+  ["a namespace's verifyRate of 0 overrides that of the cache", { verifyRate: 0 }, { verifyRate: 1 }, 0],
+  ['with a verifyRate of 0.1, about a tenth of the hits are checked', {}, { verifyRate: 0.1 }, 100],
+])('%s', async (_, namespaceOptions, cacheOptions, expectedChecks) => {
+  const { clock, table, users } = setUp(namespaceOptions, cacheOptions)
+  await users.getMany(range(1_000))
   await clock.advance(1)
+  expect(table.loads).toBe(1_000) // misses are not checked
+
+  await users.getMany(range(1_001)) // 1,000 hits and one miss
+  await clock.advance(1)
+
+  const checks = table.loads - 1_001
+  expect(Math.abs(checks - expectedChecks)).toBeLessThanOrEqual(expectedChecks * 0.3)
+})
+
+it('an entry that is invalidated late is not reported, and neither is the entry that replaces it', async () => {
+  const { clock, cache, table, users, forgetInvalidation } = setUp()
+  await forgetInvalidation()
+
+  await clock.advance(9_000)
+  await users.invalidate(1)
+  await users.get(1)
+  table.write(1) // The second check must not blame the new entry, whose invalidation is on its way.
+  await clock.advance(5_000)
+
   expect(cache.events).toEqual([])
 })
 
-it('a check whose load fails is reported, and later hits are checked again', async () => {
-  const { clock, cache, table, users, forget } = world()
+it('a change that is reverted before the second check is not reported', async () => {
+  // The second load is the first check.
+  let loads = 0
+  const { clock, cache, forgetInvalidation } = setUp({
+    load: (id) => ({ id, version: 1, org: ++loads === 2 ? 'b' : 'a' }),
+  })
+
+  await forgetInvalidation()
+  await clock.advance(20_000)
+
+  expect(cache.events).toEqual([])
+})
+
+it('a row that differs from its entry only in the order of its fields is not reported', async () => {
+  let loads = 0
+  const { clock, cache, forgetInvalidation } = setUp({
+    load: (id) => (++loads === 1 ? { id, version: 1, org: 'a' } : { org: 'a', version: 1, id }),
+  })
+
+  await forgetInvalidation()
+  await clock.advance(20_000)
+
+  expect(cache.events).toEqual([])
+})
+
+it('an entry that is invalidated during the load of its second check is not reported', async () => {
+  const { clock, cache, table, users, forgetInvalidation } = setUp()
+  await forgetInvalidation()
+  const gate = table.holdNextLoad()
+  await clock.advance(UNTIL_AFTER_SECOND_CHECK_MS)
+
+  await users.invalidate(1)
+  gate.open()
+  await clock.advance(1)
+
+  expect(cache.events).toEqual([])
+})
+
+it('a check whose load fails is reported as load-failed, and later hits are checked again', async () => {
+  const { clock, cache, table, users, forgetInvalidation } = setUp()
   await users.get(1)
+
   table.error = new Error('no connection')
   await users.get(1)
   await clock.advance(1)
   expect(cache.events).toEqual([{ type: 'load-failed', namespace: 'users', key: 1, cause: table.error }])
+
   table.error = undefined
-  await forget()
-  await clock.advance(10_100)
+  await forgetInvalidation()
+  await clock.advance(UNTIL_AFTER_SECOND_CHECK_MS)
   expect(cache.eventTypes()).toEqual(['load-failed', 'stale-entry'])
 })
 
-it('a check delays no read, runs alone, and has neither the loader nor the async context of the caller', async () => {
+it("checks delay no read, run one at a time, and use neither the caller's loader nor its async context", async () => {
   const transaction = new AsyncLocalStorage<string>()
-  const seen: unknown[] = []
-  const load = (id: number) => (seen.push(transaction.getStore()) > 50 ? new Promise<number>(() => {}) : id)
+  const transactionOfEachLoad: unknown[] = []
+  // The first 50 loads fill the cache. Later loads are checks, and hang.
+  const load = (id: number) => {
+    transactionOfEachLoad.push(transaction.getStore())
+    return transactionOfEachLoad.length > 50 ? new Promise<number>(() => {}) : id
+  }
   const numbers = openCache({ verifyRate: 1 }).namespace('numbers', { load })
   await numbers.getMany(range(50))
-  const callers = vi.fn(() => -1)
-  const values = await transaction.run('open', () => Promise.all(range(50).map((id) => numbers.get(id, callers))))
-  expect([values, seen.length]).toEqual([range(50), 50])
-  await vi.waitUntil(() => seen.length > 50, { timeout: 30_000 })
-  expect(seen.slice(50)).toEqual([undefined])
-  expect(callers).not.toHaveBeenCalled()
+
+  const callerLoad = vi.fn(() => -1)
+  const values = await transaction.run('open', () => Promise.all(range(50).map((id) => numbers.get(id, callerLoad))))
+  expect(values).toEqual(range(50))
+  expect(transactionOfEachLoad).toHaveLength(50)
+
+  await vi.waitUntil(() => transactionOfEachLoad.length > 50, { timeout: 30_000 })
+  expect(transactionOfEachLoad.slice(50)).toEqual([undefined])
+  expect(callerLoad).not.toHaveBeenCalled()
 })
 
-it('it pauses while a follower lags, and after close', async () => {
-  const lagging = world()
-  const [changes, gate] = [new PassThrough({ objectMode: true }), new Gate()]
-  await lagging.cache.follow(changes, { users: () => gate.wait() })
+it('the second check is skipped while a follower lags', async () => {
+  const { clock, cache, table, forgetInvalidation } = setUp()
+  const changes = new PassThrough({ objectMode: true })
+  const handlerGate = new Gate()
+  await cache.follow(changes, { users: () => handlerGate.wait() })
   changes.write({ table: 'users', row: { id: 1 } })
-  await lagging.forget()
-  await lagging.clock.advance(20_000)
-  gate.open()
 
-  const closed = world()
-  await closed.forget()
-  await closed.cache.close()
-  await closed.clock.advance(20_000)
-  for (const { cache, table } of [lagging, closed]) {
-    expect(cache.eventTypes()).not.toContain('stale-entry')
-    expect(table.loads).toBe(3)
-  }
+  await forgetInvalidation()
+  await clock.advance(20_000)
+  handlerGate.open()
+
+  expect(cache.eventTypes()).not.toContain('stale-entry')
+  expect(table.loads).toBe(3)
+})
+
+it('the second check is skipped after the cache is closed', async () => {
+  const { clock, cache, table, forgetInvalidation } = setUp()
+  await forgetInvalidation()
+
+  await cache.close()
+  await clock.advance(20_000)
+
+  expect(cache.eventTypes()).not.toContain('stale-entry')
+  expect(table.loads).toBe(3)
 })
 
 it('checks resume a minute after a feed of changes has failed', async () => {
-  const { cache, clock, forget } = world()
+  const { cache, clock, forgetInvalidation } = setUp()
   const changes = new PassThrough({ objectMode: true })
   const follower = await cache.follow(changes, { users: () => {} })
   changes.destroy(new Error('disconnected'))
   await expect(follower.done).rejects.toThrow('disconnected')
+
   await clock.advance(61_000)
-  await forget()
+  await forgetInvalidation()
   await clock.advance(20_000)
+
   expect(cache.eventTypes()).toContain('stale-entry')
 })
 
+// A transaction that fails may have committed anyway, so the cache repeats its invalidations later. Until then, a
+// mismatch in one of those entries is not the application's fault.
 it.each([
-  ['its key', false, ({ users }: World) => users.invalidate(1)],
-  ['its tag', false, ({ cache }: World) => cache.invalidateTag('of 1')],
-  ['its namespace', false, ({ users }: World) => users.clear()],
-  ['another key', true, ({ users }: World) => users.invalidate(2)],
-  ['another tag', true, ({ cache }: World) => cache.invalidateTag('of 2')],
-])('after a failed write of %s, a differing entry is reported: %s', async (_, isReported, invalidate) => {
-  const one = world({ tags: (_, id) => [`of ${id}`] })
-  const failing = () => invalidate(one).then(() => Promise.reject(new Error('no response')))
-  await one.cache.transaction(failing).catch(() => {})
-  await one.forget()
-  await one.clock.advance(10_100)
-  expect(one.cache.eventTypes()).toEqual(isReported ? ['stale-entry'] : [])
+  ['its key', false, ({ users }: Fixture) => users.invalidate(1)],
+  ['its tag', false, ({ cache }: Fixture) => cache.invalidateTag('of 1')],
+  ['its namespace', false, ({ users }: Fixture) => users.clear()],
+  ['another key', true, ({ users }: Fixture) => users.invalidate(2)],
+  ['another tag', true, ({ cache }: Fixture) => cache.invalidateTag('of 2')],
+])('a stale entry after a failed transaction that invalidated %s (reported: %s)', async (_, isReported, invalidate) => {
+  const fixture = setUp({ tags: (_, id) => [`of ${id}`] })
+  const invalidateAndFail = () => invalidate(fixture).then(() => Promise.reject(new Error('no response')))
+  await fixture.cache.transaction(invalidateAndFail).catch(() => {})
+
+  await fixture.forgetInvalidation()
+  await fixture.clock.advance(UNTIL_AFTER_SECOND_CHECK_MS)
+
+  expect(fixture.cache.eventTypes()).toEqual(isReported ? ['stale-entry'] : [])
 })
 
 it('a key whose check was slow is not checked again for 10 s', async () => {
-  const { clock, users } = world({ load: (id) => sleep(clock, 1_000).then(() => ({ id, version: 1, org: 'a' })) })
+  const { clock, users } = setUp({ load: (id) => sleep(clock, 1_000).then(() => ({ id, version: 1, org: 'a' })) })
   await clock.advanceUntil(users.get(1))
+
   for (const _ of range(200)) await users.get(1).then(() => clock.advance(100))
-  expect(users.stats.loads).toBe(3)
+
+  expect(users.stats.loads).toBe(3) // the miss, and two checks in 20 seconds
 })
 
-it('without a listener it prints a warning that has no value in it', async () => {
-  const printed = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
-  const { clock, forget } = world(
+it('without onEvent, a stale entry prints a warning that does not contain its value', async () => {
+  const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
+  const { clock, forgetInvalidation } = setUp(
     { load: (id) => ({ id, version: 1, org: `secret ${clock.monoMs()}` }) },
     { verifyRate: 1, onEvent: undefined as never },
   )
-  await forget()
+
+  await forgetInvalidation()
   await clock.advance(11_000)
-  expect(printed.mock.calls).toMatchObject([
+
+  expect(emitWarning.mock.calls).toMatchObject([
     [expect.stringMatching(/entry 1 of "users", at most 1\d/), { code: 'HOLDFAST_STALE_ENTRY' }],
   ])
-  expect(JSON.stringify(printed.mock.calls)).not.toContain('secret')
-  printed.mockRestore()
+  expect(JSON.stringify(emitWarning.mock.calls)).not.toContain('secret')
+  emitWarning.mockRestore()
 })
 
-it('a rate outside 0 to 1, or without a loader, is refused', () => {
+it('verifyRate is rejected if it is not a number from 0 to 1, or if its namespace has no loader', () => {
   for (const verifyRate of [-1, 5, Number.NaN, '0.1' as never])
     expect(() => createCache({ verifyRate })).toThrow(/from 0 to 1/)
+
   expect(() => createCache().namespace('users', { verifyRate: 0.1 })).toThrow(/requires load or loadMany/)
 })

@@ -1,4 +1,5 @@
-// A process of verifier-processes.test.ts. A hash in Redis stands for the table. Argument: the port of Redis.
+// The program that verifier-processes.test.ts runs, as a reader or as a writer. A hash in Redis stands in for the
+// database table. Argument: the port of Redis.
 import { type CacheEvent, createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
@@ -7,17 +8,21 @@ import { realSleep } from '../../servers/waiting.js'
 import { serve } from '../remote.js'
 
 const IDS = Array.from({ length: 500 }, (_, id) => id)
-/** The pause before the second check of a difference. */
+/** How long the verifier waits before it checks a mismatch for the second time. */
 const RECHECK_MS = 10_000
+
 const redis = new Redis(Number(process.argv[2]), '127.0.0.1')
 const events: CacheEvent[] = []
 const onEvent = (event: CacheEvent) => events.push(event)
-const skipping = createSkippingClock()
+
+// The verifier's timer for the second check is recognized by its delay, so that `skipRecheckDelay` can shorten it.
+const skippingClock = createSkippingClock()
 let recheckMs = RECHECK_MS
-const clock: typeof skipping = {
-  ...skipping,
-  setTimer: (delayMs, fn) => skipping.setTimer(delayMs === RECHECK_MS ? recheckMs : delayMs, fn),
+const clock: typeof skippingClock = {
+  ...skippingClock,
+  setTimer: (delayMs, fn) => skippingClock.setTimer(delayMs === RECHECK_MS ? recheckMs : delayMs, fn),
 }
+
 const cache = createCache({ clock, store: redisCacheStore(redis), storeTimeoutMs: 60_000, verifyRate: 1, onEvent })
 let loadedKeys = 0
 const counters = cache.namespace('counters', {
@@ -29,12 +34,13 @@ const counters = cache.namespace('counters', {
     return ids.map((id, i) => [id, Number(values[i])] as const)
   },
 })
+
 const increment = (id: number) => redis.hincrby('counters', String(id), 1)
 let isWriting = true
 
 const functions = {
   connect: () => redis.ping(),
-  /** Each invalidation comes 20 ms after its commit, so that checks see differences. Returns the number of writes. */
+  /** Each invalidation comes 20 ms after its commit, so that checks see mismatches. Returns the number of writes. */
   async writeCorrectly(): Promise<number> {
     let writes = 0
     for (; isWriting; writes++)
@@ -44,16 +50,18 @@ const functions = {
   stopWriting() {
     isWriting = false
   },
-  /** The pause only waits for invalidations that are under way, so it can end once all writers have stopped. */
-  recheckAtOnce() {
+  /** The delay only waits for invalidations that are in flight, so it can be skipped once all writers have stopped. */
+  skipRecheckDelay() {
     recheckMs = 0
     clock.skip(RECHECK_MS)
   },
   writeWithoutInvalidation: increment,
+  /** Each loaded key that was not a miss is a verified hit. */
   async readUntilVerified(count: number): Promise<void> {
     while (loadedKeys - counters.stats.misses < count) await Promise.all([counters.getMany(IDS), realSleep(10)])
   },
   read: async (id: number) => ({ value: await counters.get(id), events }),
 }
+
 export type Program = typeof functions
 serve(functions)

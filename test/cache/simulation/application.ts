@@ -1,4 +1,5 @@
-// One simulated process of an application: it reads and writes rows through the real cache, in all the ways it offers.
+// One simulated process of an application. It reads and writes rows through the real cache, using each of its write
+// methods, and records in the history which version later reads must return.
 import type { CacheBackend } from '../../../src/cache/backend/contract.js'
 import type { Cache, CacheEvent, Namespace, NamespaceOptions } from '../../../src/cache/index.js'
 import { type Environment, SimulatedProcess } from './environment.js'
@@ -6,11 +7,12 @@ import type { History } from './history.js'
 import type { Library } from './library.js'
 
 export const WRITE_TIMEOUT_MS = 2_000
-/** How long after a write other processes may return the old value with 'eventual'. */
-const EVENTUAL_MS = 800
+/** How long after a write other processes may return the stale value with 'eventual'. */
+const EVENTUAL_STALE_MS = 800
 const KEYS = [1, 2]
 const DATABASE_ERROR = new Error('the database failed')
 
+/** A 'late commit' is an update that throws but commits afterwards. A 'silent' write invalidates nothing. */
 export type WriteKind = 'invalidate' | 'update' | 'transaction' | 'set' | 'tag' | 'clear' | 'late commit' | 'silent'
 
 export interface ApplicationContext {
@@ -26,76 +28,84 @@ export interface ApplicationContext {
 
 export class Application {
   readonly process: SimulatedProcess
-  readonly #setting: ApplicationContext
+  readonly #context: ApplicationContext
   readonly #cache: Cache
   readonly #rows: Namespace<number, number | undefined>
-  /** Runs when the store has received the delayed invalidations. Undefined while the store is up. */
-  #whenUp: (() => void)[] | undefined
-  #delays = 0
-  /** The versions that the calls of `set` have saved, by the number that each passed as its value. */
-  readonly #saved: number[] = []
+  /** Callbacks that run when the store has received the delayed invalidations. Undefined while the store is up. */
+  #storeUpCallbacks: (() => void)[] | undefined
+  #delayedInvalidations = 0
+  /** Each call of `set` passes an index of this array as its value, and `save` puts the committed version there. */
+  readonly #savedVersions: number[] = []
 
-  constructor(setting: ApplicationContext) {
-    const { library, env: world, store, options } = setting
-    this.#setting = setting
-    this.process = new SimulatedProcess(world)
+  constructor(context: ApplicationContext) {
+    const { library, env, store, options } = context
+    this.#context = context
+    this.process = new SimulatedProcess(env)
+
     this.#cache = library.createCache({
       store: this.process.connect(store),
       clock: this.process,
-      random: world.random,
+      random: env.random,
       onEvent: (event) => this.#onEvent(event),
     })
+
     this.#rows = this.#cache.namespace<number, number>('rows', {
       ...options,
       loadTimeoutMs: 1_500,
       loadMany: (keys) => this.#query(keys),
       version: (version) => version,
-      save: async (key, call) => {
-        this.#saved[call] = await this.#commit(key)
-        return this.#saved[call]
+      save: async (key, callIndex) => {
+        this.#savedVersions[callIndex] = await this.#commit(key)
+        return this.#savedVersions[callIndex]
       },
     })
   }
 
   async read(): Promise<void> {
-    const { env: world, history } = this.#setting
-    const key = world.pick(KEYS)
-    const keys = world.chance(0.3) ? KEYS : [key]
-    const checks = keys.map((one) => history.beginRead(this.process, one))
+    const { env, history } = this.#context
+    const singleKey = env.pick(KEYS)
+    const keys = env.chance(0.3) ? KEYS : [singleKey]
+    const checks = keys.map((key) => history.beginRead(this.process, key))
+
     try {
-      const versions = keys === KEYS ? await this.#rows.getMany(keys) : [await this.#rows.get(key)]
+      const versions = keys === KEYS ? await this.#rows.getMany(keys) : [await this.#rows.get(singleKey)]
       for (const [i, check] of checks.entries()) check(versions[i])
     } catch (error) {
-      this.#expect(error, 'LOAD_TIMEOUT')
+      this.#recordIfUnexpected(error, 'LOAD_TIMEOUT')
     }
   }
 
   async write(kind: WriteKind): Promise<void> {
-    const { env: world, history, options } = this.#setting
-    const key = world.pick(KEYS)
-    const delays = this.#delays
+    const { env, history, options } = this.#context
+    const key = env.pick(KEYS)
+    const delayedBefore = this.#delayedInvalidations
+
     try {
       const version = await this.#write(kind, key)
       if (kind === 'silent') return
+
       history.requireVersion(0, { key, version, onlyProcess: this.process, reason: `its own ${kind} had returned` })
-      const forAll = (afterMs: number) =>
+      const requireInAllProcesses = (afterMs: number) =>
         history.requireVersion(afterMs, { key, version, reason: `${kind} had returned` })
-      if (delays === this.#delays) forAll(options.consistency === 'eventual' ? EVENTUAL_MS : 0)
-      else this.#whenUp?.push(() => forAll(EVENTUAL_MS))
+
+      const wasDelivered = delayedBefore === this.#delayedInvalidations
+      if (wasDelivered) requireInAllProcesses(options.consistency === 'eventual' ? EVENTUAL_STALE_MS : 0)
+      else this.#storeUpCallbacks?.push(() => requireInAllProcesses(EVENTUAL_STALE_MS))
     } catch (error) {
-      this.#expect(error, options.consistency === 'strong' ? 'STORE_ERROR' : 'no code')
+      this.#recordIfUnexpected(error, options.consistency === 'strong' ? 'STORE_ERROR' : 'no code')
     }
   }
 
   async #write(kind: WriteKind, key: number): Promise<number> {
-    if (kind === 'update') return this.#rows.update(key, () => this.#commitAlone(key))
-    if (kind === 'late commit') return this.#rows.update(key, () => this.#loseCommit(key))
-    if (kind === 'transaction') return this.#cache.transaction(() => this.#transaction(key))
+    if (kind === 'update') return this.#rows.update(key, () => this.#commitCheckingExclusion(key))
+    if (kind === 'late commit') return this.#rows.update(key, () => this.#throwAndCommitLater(key))
+    if (kind === 'transaction') return this.#cache.transaction(() => this.#writeInTransaction(key))
     if (kind === 'set') {
-      const call = this.#saved.push(0) - 1
-      await this.#rows.set(key, call)
-      return this.#saved[call] as number
+      const callIndex = this.#savedVersions.push(0) - 1
+      await this.#rows.set(key, callIndex)
+      return this.#savedVersions[callIndex] as number
     }
+
     const version = await this.#commit(key)
     if (kind === 'invalidate') await this.#rows.invalidate(key)
     if (kind === 'tag') await this.#cache.invalidateTag(`tag of ${key}`)
@@ -103,58 +113,60 @@ export class Application {
     return version
   }
 
-  async #transaction(key: number): Promise<number> {
+  async #writeInTransaction(key: number): Promise<number> {
     await this.#rows.get(key, () => Number.MAX_SAFE_INTEGER) // a row that only this transaction can see
-    const startMs = this.#setting.env.nowMs
+    const startMs = this.#context.env.nowMs
     const invalidate = () => this.#rows.invalidate(key)
-    await (this.#setting.env.chance(0.5) ? invalidate() : this.#cache.transaction(invalidate))
+    await (this.#context.env.chance(0.5) ? invalidate() : this.#cache.transaction(invalidate))
     return this.#commit(key, startMs)
   }
 
-  /** The database ends a transaction that takes more than half of `writeTimeoutMs`, as the guide asks. */
-  async #commit(key: number, startMs = this.#setting.env.nowMs): Promise<number> {
-    const { env: world, history, queryMs } = this.#setting
-    await this.process.wait(world.randomMs(queryMs))
-    if (world.nowMs - startMs >= WRITE_TIMEOUT_MS / 2) throw DATABASE_ERROR
+  /** The database aborts a transaction that takes more than half of `writeTimeoutMs`, as the guide asks. */
+  async #commit(key: number, startMs = this.#context.env.nowMs): Promise<number> {
+    const { env, history, queryMs } = this.#context
+    await this.process.wait(env.randomMs(queryMs))
+    if (env.nowMs - startMs >= WRITE_TIMEOUT_MS / 2) throw DATABASE_ERROR
     const version = history.commit(key)
-    await this.process.wait(world.randomMs(queryMs))
+    await this.process.wait(env.randomMs(queryMs))
     return version
   }
 
-  async #commitAlone(key: number): Promise<number> {
-    const { env: world, history, lockedUntilMs: locked, options } = this.#setting
-    if (options.consistency === 'strong' && (locked.get(key) ?? 0) > world.nowMs) {
-      history.violations.push(`two writers: key ${key} at ${world.nowMs} ms`)
+  /** Records a violation if two strong writes of the key overlap. */
+  async #commitCheckingExclusion(key: number): Promise<number> {
+    const { env, history, lockedUntilMs, options } = this.#context
+    if (options.consistency === 'strong' && (lockedUntilMs.get(key) ?? 0) > env.nowMs) {
+      history.violations.push(`two writers: key ${key} at ${env.nowMs} ms`)
     }
-    const untilMs = world.nowMs + WRITE_TIMEOUT_MS / 2
-    locked.set(key, untilMs)
-    return this.#commit(key).finally(() => locked.get(key) === untilMs && locked.delete(key))
+
+    const untilMs = env.nowMs + WRITE_TIMEOUT_MS / 2
+    lockedUntilMs.set(key, untilMs)
+    return this.#commit(key).finally(() => lockedUntilMs.get(key) === untilMs && lockedUntilMs.delete(key))
   }
 
-  #loseCommit(key: number): never {
-    const { env: world, history } = this.#setting
-    world.clock.setTimer(world.randomMs(WRITE_TIMEOUT_MS / 3), () => history.commit(key))
+  #throwAndCommitLater(key: number): never {
+    const { env, history } = this.#context
+    env.clock.setTimer(env.randomMs(WRITE_TIMEOUT_MS / 3), () => history.commit(key))
     throw DATABASE_ERROR
   }
 
   async #query(keys: readonly number[]): Promise<(readonly [number, number])[]> {
-    const { env: world, history, queryMs } = this.#setting
+    const { env, history, queryMs } = this.#context
     const rows = keys.map((key) => [key, history.version(key)] as const)
-    await this.process.wait(world.randomMs(queryMs))
-    if (world.chance(0.05)) throw DATABASE_ERROR
+    await this.process.wait(env.randomMs(queryMs))
+    if (env.chance(0.05)) throw DATABASE_ERROR
     return rows
   }
 
   #onEvent({ type }: CacheEvent): void {
-    if (type === 'invalidation-delayed') this.#delays++
-    if (type === 'store-down') this.#whenUp = []
+    if (type === 'invalidation-delayed') this.#delayedInvalidations++
+    if (type === 'store-down') this.#storeUpCallbacks = []
     if (type !== 'store-up') return
-    for (const run of this.#whenUp ?? []) run()
-    this.#whenUp = undefined
+    for (const callback of this.#storeUpCallbacks ?? []) callback()
+    this.#storeUpCallbacks = undefined
   }
 
-  #expect(error: unknown, code: string): void {
-    if (error === DATABASE_ERROR || (error as { code?: string }).code === code) return
-    this.#setting.history.violations.push(`unexpected error: ${String(error)}`)
+  #recordIfUnexpected(error: unknown, allowedCode: string): void {
+    if (error === DATABASE_ERROR || (error as { code?: string }).code === allowedCode) return
+    this.#context.history.violations.push(`unexpected error: ${String(error)}`)
   }
 }

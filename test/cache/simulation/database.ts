@@ -1,18 +1,19 @@
-// A database on a virtual clock, as the cache meets it: a pool that loads and followers share, outages, and a change log.
+// A simulated database on a virtual clock. It has a change log, outages, and a connection pool that the cache's loads
+// and followers share.
 import type { ChangeSourceBackend, RowChange } from '../../../src/cache/follow/types.js'
 import type { Clock } from '../../../src/core/clock.js'
 import { deferred } from '../../../src/core/deferred.js'
 import { sleep } from '../../../src/core/sleep.js'
 
 export const DATABASE_DOWN = new Error('the database is down')
-const CONNECTIONS = 10
+const POOL_SIZE = 10
 
 export class Database {
   /** The committed changes. A position in the log is an index of this list. */
   readonly changes: RowChange[] = []
   readonly #clock: Clock
-  readonly #waiting: (() => void)[] = []
-  #busy = 0
+  readonly #waitingQueries: (() => void)[] = []
+  #busyConnections = 0
   #outage: Promise<void> | 'refuses' | undefined
 
   constructor(clock: Clock) {
@@ -21,13 +22,14 @@ export class Database {
 
   /** How many queries run or wait for a connection. */
   get pendingQueries(): number {
-    return this.#busy + this.#waiting.length
+    return this.#busyConnections + this.#waitingQueries.length
   }
 
   /** Runs `effect` when the query has a connection, and responds `ms` later. */
   async query<Result>(ms: number, effect: () => Result): Promise<Result> {
-    if (this.#busy < CONNECTIONS) this.#busy++
-    else await new Promise<void>((resolve) => this.#waiting.push(resolve))
+    if (this.#busyConnections < POOL_SIZE) this.#busyConnections++
+    else await new Promise<void>((resolve) => this.#waitingQueries.push(resolve))
+
     try {
       if (this.#outage === 'refuses') throw DATABASE_DOWN
       await this.#outage
@@ -35,9 +37,9 @@ export class Database {
       if (ms > 0) await sleep(this.#clock, ms)
       return result
     } finally {
-      const next = this.#waiting.shift()
-      if (next === undefined) this.#busy--
-      else next()
+      const startNextQuery = this.#waitingQueries.shift()
+      if (startNextQuery === undefined) this.#busyConnections--
+      else startNextQuery()
     }
   }
 

@@ -1,4 +1,5 @@
-// One process of the simulation of pairs: a release of an application that uses the features of its run.
+// One process in the simulation of feature pairs (pairs.ts). It runs one release of an application, whose cache uses
+// the two features of the run, and records each broken promise as a violation in the history.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { PassThrough } from 'node:stream'
 import type { CacheBackend } from '../../../src/cache/backend/contract.js'
@@ -10,16 +11,20 @@ import { type Feature, type FeatureName, features, Money, type Pair, type Row, t
 import type { History } from './history.js'
 import type { JournalTable } from './journals.js'
 
-const UNCOMMITTED = Number.MAX_SAFE_INTEGER
-/** Since the key's last write: the readers' load, a second one if loads outlast the ttl, and a verification. */
-const LOADS_OF_A_KEY_MAX = 3
-/** A pool limits the open transactions, whose loads the cache does not limit. */
+/** The version that a transaction sees in a row that it has changed but not committed. */
+const UNCOMMITTED_VERSION = Number.MAX_SAFE_INTEGER
+/**
+ * How many loads of a key, started since its last write, may run concurrently: the load that the readers share, a
+ * second one if loads outlast the TTL, and a verification.
+ */
+const LOADS_PER_KEY_MAX = 3
+/** The cache does not limit the loads in transactions. In a real application, the connection pool does. */
 const TRANSACTIONS_MAX = 10
 
 interface OpenTransaction {
-  readonly ends: ((isCommitted: boolean) => Promise<void>)[]
+  readonly endCallbacks: ((isCommitted: boolean) => Promise<void>)[]
   /** The key whose row the transaction has changed. */
-  changed?: number
+  changedKey?: number
 }
 
 /** The application's transaction, which a loader joins as it does under an ORM. */
@@ -48,53 +53,61 @@ export class Deployment {
   readonly cache: Cache
   readonly owners: Partitions | undefined
   readonly eventTypes = new Set<string>()
-  readonly #site: DeploymentContext
+  readonly #context: DeploymentContext
   readonly #leases: ReturnType<typeof createLeases> | undefined
-  readonly #running = new Map<number, Set<AbortSignal>>()
-  #transactions = 0
+  /** For each key, the signals of the running loads that began after its last write. */
+  readonly #runningLoads = new Map<number, Set<AbortSignal>>()
+  #openTransactionCount = 0
 
-  constructor(site: DeploymentContext, release: number) {
-    const { env: world, store, ttlMs } = site
-    const { clock, random } = world
-    const used: Feature[] = site.pair.map((name) => features[name])
-    this.#site = site
-    this.process = new SimulatedProcess(world)
+  constructor(context: DeploymentContext, release: number) {
+    const { env, store, ttlMs } = context
+    const { clock, random } = env
+    const usedFeatures: Feature[] = context.pair.map((name) => features[name])
+    this.#context = context
+    this.process = new SimulatedProcess(env)
     this.release = release
-    this.#leases = this.#has('owners')
-      ? createLeases({ store: site.leaseStore, closeStore: false, clock, random })
+
+    this.#leases = this.#uses('owners')
+      ? createLeases({ store: context.leaseStore, closeStore: false, clock, random })
       : undefined
     this.owners = this.#leases?.partition('rows', { count: 2, settleMs: 0 })
+
     this.cache = createCache({
       clock,
       random,
       onEvent: ({ type }) => this.eventTypes.add(type),
       ...(store && { store }),
-      ...(this.#has('ambientTransactions') && {
-        ambientTransactions: { current: () => openTransaction.getStore(), onEnd: ({ ends }, end) => ends.push(end) },
+      ...(this.#uses('ambientTransactions') && {
+        ambientTransactions: {
+          current: () => openTransaction.getStore(),
+          onEnd: ({ endCallbacks }, callback) => endCallbacks.push(callback),
+        },
       }),
-      ...Object.assign({}, ...used.map(({ cacheOptions: ofCache }) => ofCache)),
+      ...Object.assign({}, ...usedFeatures.map(({ cacheOptions }) => cacheOptions)),
     })
+
     const loadMany: Load<readonly number[], [number, Row][]> = async (keys, { signal }) =>
       (await this.#query(keys, signal)).map((row) => [row.key, row])
     this.rows = this.cache.namespace<number, Row>('rows', {
-      ttlMs: this.#has('a ttl function') ? () => ttlMs - (world.nowMs % 500) : ttlMs,
-      ...(this.#has('loadMany') ? { loadMany } : { load: this.#load }),
-      ...((this.#has('shapeVersion') || release > 1) && { shapeVersion: release }),
-      ...(this.#has('save') && {
-        save: async (key: number) => this.#row(key, await this.#commit(key)),
+      ttlMs: this.#uses('a ttl function') ? () => ttlMs - (env.nowMs % 500) : ttlMs,
+      ...(this.#uses('loadMany') ? { loadMany } : { load: this.#load }),
+      ...((this.#uses('shapeVersion') || release > 1) && { shapeVersion: release }),
+      ...(this.#uses('save') && {
+        save: async (key: number) => this.#makeRow(key, await this.#commit(key)),
         version: ({ version }: Row) => version,
       }),
-      ...(this.#has('writeBehind') && { writeBehind: site.journals.open(release) }),
+      ...(this.#uses('writeBehind') && { writeBehind: context.journals.open(release) }),
       ...(this.owners && { owners: this.owners }),
-      ...Object.assign({}, ...used.map(({ namespaceOptions: ofNamespace }) => ofNamespace)),
+      ...Object.assign({}, ...usedFeatures.map(({ namespaceOptions }) => namespaceOptions)),
     })
   }
 
   async start(): Promise<void> {
-    const { database, streams } = this.#site
+    const { database, streams } = this.#context
     const handlers = { rows: (row: ChangedRow) => this.#invalidate(row.id) }
-    if (this.#has('following a log')) await this.cache.follow(database.changeSource, handlers)
-    if (!this.#has('following an iterable')) return
+    if (this.#uses('following a log')) await this.cache.follow(database.changeSource, handlers)
+
+    if (!this.#uses('following an iterable')) return
     const stream = new PassThrough({ objectMode: true })
     streams.add(stream)
     await this.cache.follow(stream, handlers)
@@ -107,17 +120,20 @@ export class Deployment {
 
   /** Reads the keys in the way that the features ask for, and checks the result against the history. */
   async read(keys: readonly number[]): Promise<void> {
-    const { history, env: world } = this.#site
+    const { history, env } = this.#context
     const checks = keys.map((key) => history.beginRead(this.process, key))
-    const options = this.#has('signal') ? { signal: new AbortController().signal } : undefined
-    const load = this.#has('a loader passed to get') ? this.#load.bind(this) : undefined
+    const options = this.#uses('signal') ? { signal: new AbortController().signal } : undefined
+    const load = this.#uses('a loader passed to get') ? this.#load.bind(this) : undefined
     const read = async () =>
       keys.length > 1 ? this.rows.getMany(keys, options) : [await this.rows.get(keys[0] as number, load, options)]
-    const mayBegin = this.#has('hitsInTransactions') && this.#transactions < TRANSACTIONS_MAX
-    const rows = await (mayBegin && world.chance(0.5) ? this.#inTransaction(read) : read())
+
+    const mayBeginTransaction = this.#uses('hitsInTransactions') && this.#openTransactionCount < TRANSACTIONS_MAX
+    const rows = await (mayBeginTransaction && env.chance(0.5) ? this.#inTransaction(read) : read())
+
     for (const [i, row] of rows.entries()) {
       checks[i]?.(row?.version)
-      const expected = this.#row(keys[i] as number, 0)
+      // The row must have this release's shape, the right key, and a price of the right class.
+      const expected = this.#makeRow(keys[i] as number, 0)
       if (row?.release !== this.release || row.key !== keys[i] || row.price.constructor !== expected.price.constructor)
         history.violations.push(`wrong value: release ${this.release} read ${JSON.stringify(row)} for key ${keys[i]}`)
     }
@@ -125,29 +141,31 @@ export class Deployment {
 
   /** Reads a key, in a transaction if the cache promises hits there. Returns whether the read was a fresh hit. */
   async readIsHit(key: number): Promise<boolean> {
-    const others = () => this.rows.stats.misses + this.rows.stats.staleHits
-    const before = others()
+    const countMissesAndStaleHits = () => this.rows.stats.misses + this.rows.stats.staleHits
+    const countBefore = countMissesAndStaleHits()
     const read = () => this.rows.get(key)
-    await (this.#has('hitsInTransactions') && !this.#has('owners') ? this.#inTransaction(read) : read())
-    return others() === before
+    await (this.#uses('hitsInTransactions') && !this.#uses('owners') ? this.#inTransaction(read) : read())
+    return countMissesAndStaleHits() === countBefore
   }
 
   /** Writes the next version of a row. No other write of the key may be running. */
   async write(kind: WriteKind, key: number): Promise<void> {
-    const { history, env: world } = this.#site
-    this.#running.delete(key)
-    if (kind === 'set') return this.rows.set(key, this.#row(key, history.version(key) + 1))
+    const { history, env } = this.#context
+    this.#runningLoads.delete(key)
+
+    if (kind === 'set') return this.rows.set(key, this.#makeRow(key, history.version(key) + 1))
     if (kind === 'update') return void (await this.rows.update(key, () => this.#commit(key)))
     if (kind === 'transaction' || kind === 'ambient') {
-      const commits = world.chance(0.7)
+      const willCommit = env.chance(0.7)
       return this.#inTransaction(async (transaction) => {
-        transaction.changed = key
+        transaction.changedKey = key
         await this.#invalidate(key)
         const row = await this.rows.get(key)
-        if (row?.version !== UNCOMMITTED) history.violations.push('a transaction has not read its own write')
-        if (commits) await this.#commit(key)
+        if (row?.version !== UNCOMMITTED_VERSION) history.violations.push('a transaction has not read its own write')
+        if (willCommit) await this.#commit(key)
       }, kind)
     }
+
     await this.#commit(key)
     if (kind === 'invalidate') await this.#invalidate(key)
     if (kind === 'tag') await this.cache.invalidateTag(`tag of ${key}`)
@@ -156,38 +174,39 @@ export class Deployment {
 
   async #inTransaction<Result>(
     work: (transaction: OpenTransaction) => Promise<Result>,
-    kind: WriteKind = this.#has('ambientTransactions') ? 'ambient' : 'transaction',
+    kind: WriteKind = this.#uses('ambientTransactions') ? 'ambient' : 'transaction',
   ): Promise<Result> {
-    const transaction: OpenTransaction = { ends: [] }
+    const transaction: OpenTransaction = { endCallbacks: [] }
     const run = () => openTransaction.run(transaction, work, transaction)
+
     let isCommitted = false
-    this.#transactions++
+    this.#openTransactionCount++
     try {
       const result = await (kind === 'ambient' ? run() : this.cache.transaction(run))
       isCommitted = true
       return result
     } finally {
-      this.#transactions--
-      for (const end of transaction.ends) await end(isCommitted)
+      this.#openTransactionCount--
+      for (const callback of transaction.endCallbacks) await callback(isCommitted)
     }
   }
 
-  #has(name: FeatureName): boolean {
-    return this.#site.pair.includes(name)
+  #uses(name: FeatureName): boolean {
+    return this.#context.pair.includes(name)
   }
 
   #invalidate(key: number): Promise<void> {
-    return this.rows.invalidate(key, { reload: this.#has('reload') })
+    return this.rows.invalidate(key, { reload: this.#uses('reload') })
   }
 
-  #row(key: number, version: number): Row {
-    const price = this.#has('types') || this.#has('codec') ? new Money(version) : version
+  #makeRow(key: number, version: number): Row {
+    const price = this.#uses('types') || this.#uses('codec') ? new Money(version) : version
     return { key, version, release: this.release, price }
   }
 
   #commit(key: number): Promise<number> {
-    const { database, history, env: world, writeRow } = this.#site
-    return database.query(world.randomMs(50), () => {
+    const { database, history, env, writeRow } = this.#context
+    return database.query(env.randomMs(50), () => {
       const version = history.commit(key)
       writeRow(key, version)
       return version
@@ -197,21 +216,26 @@ export class Deployment {
   readonly #load: Load<number, Row> = async (key, { signal }) => (await this.#query([key], signal))[0] as Row
 
   async #query(keys: readonly number[], signal: AbortSignal): Promise<Row[]> {
-    const { database, history, table, env: world } = this.#site
+    const { database, history, table, env } = this.#context
     const transaction = openTransaction.getStore()
     const select = () =>
-      keys.map((key) => this.#row(key, key === transaction?.changed ? UNCOMMITTED : (table.get(key) ?? 1)))
-    // A transaction has a connection of its own.
+      keys.map((key) =>
+        this.#makeRow(key, key === transaction?.changedKey ? UNCOMMITTED_VERSION : (table.get(key) ?? 1)),
+      )
+
+    // A transaction has its own connection, so it does not wait for the pool.
     if (transaction !== undefined) return select()
+
     for (const key of keys) {
-      const running = new Set([...(this.#running.get(key) ?? []), signal].filter(({ aborted }) => !aborted))
-      this.#running.set(key, running)
-      if (running.size > LOADS_OF_A_KEY_MAX) history.violations.push(`too many loads: key ${key} at ${world.nowMs} ms`)
+      const running = new Set([...(this.#runningLoads.get(key) ?? []), signal].filter(({ aborted }) => !aborted))
+      this.#runningLoads.set(key, running)
+      if (running.size > LOADS_PER_KEY_MAX) history.violations.push(`too many loads: key ${key} at ${env.nowMs} ms`)
     }
+
     try {
-      return await database.query(world.randomMs(200), select)
+      return await database.query(env.randomMs(200), select)
     } finally {
-      for (const key of keys) this.#running.get(key)?.delete(signal)
+      for (const key of keys) this.#runningLoads.get(key)?.delete(signal)
     }
   }
 }
