@@ -3,7 +3,10 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { PassThrough } from 'node:stream'
 import { expect, it, vi } from 'vitest'
+import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import { type CacheOptions, createCache, type NamespaceOptions } from '../../../src/cache/index.js'
+import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
+import { CLEAR_PROPAGATION_MS } from '../../../src/cache/time.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { createLeases } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
@@ -215,12 +218,23 @@ it.each([
   ['another key', true, ({ users }: Fixture) => users.invalidate(2)],
   ['another tag', true, ({ cache }: Fixture) => cache.invalidateTag('of 2')],
 ])('a stale entry after a failed transaction that invalidated %s (reported: %s)', async (_, isReported, invalidate) => {
-  const fixture = setUp({ tags: (_, id) => [`of ${id}`] })
+  const clock = new VirtualClock()
+  const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
+  const fixture = setUp({ tags: (_, id) => [`of ${id}`] }, { verifyRate: 1, clock, store })
   const invalidateAndFail = () => invalidate(fixture).then(() => Promise.reject(new Error('no response')))
-  await fixture.cache.transaction(invalidateAndFail).catch(() => {})
+  await clock.advanceUntil(fixture.cache.transaction(invalidateAndFail).catch(() => {}))
+
+  // The repeat is held in flight. Otherwise it would delete the entry before a second check could report it.
+  const repeatGate = new Gate()
+  const invalidateInStore = store.invalidate.bind(store)
+  vi.spyOn(store, 'invalidate').mockImplementationOnce((...args) =>
+    repeatGate.wait().then(() => invalidateInStore(...args)),
+  )
 
   await fixture.forgetInvalidation()
-  await fixture.clock.advance(UNTIL_AFTER_SECOND_CHECK_MS)
+  await clock.advance(UNTIL_AFTER_SECOND_CHECK_MS)
+  repeatGate.open()
+  await clock.advance(CLEAR_PROPAGATION_MS) // lets a repeated clear finish, so that the cache can close
 
   expect(fixture.cache.eventTypes()).toEqual(isReported ? ['stale-entry'] : [])
 })
