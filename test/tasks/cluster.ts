@@ -1,4 +1,5 @@
-// Simulated processes on one store, in virtual time. Each has its own clock and network, and can freeze or crash.
+// Simulated processes that share one store, in virtual time. Each has its own clock and network, and can freeze or
+// crash. Time passes only while a test calls one of the `advance` methods.
 import {
   type ClientOptions,
   createLeases,
@@ -13,9 +14,10 @@ import { EventQueue } from '../../src/testing/simulation/event-queue.js'
 import { SimulatedProcess } from '../../src/testing/simulation/process.js'
 import { RandomStream } from '../../src/testing/simulation/random-stream.js'
 
-/** The time of day at which every cluster starts. */
+/** The wall-clock time at which every cluster starts. */
 export const MIDNIGHT = Date.UTC(2026, 0, 1)
 
+/** One simulated process with its client. Tests inject faults into its store requests through `network`. */
 export interface Node {
   readonly name: string
   readonly process: SimulatedProcess
@@ -23,37 +25,40 @@ export interface Node {
   readonly leases: LeaseClient
 }
 
+/** `aheadMs` sets the wall clock of the process ahead of the store's, or behind it if negative. */
 type NodeOptions = Partial<ClientOptions> & Pick<FaultyStoreOptions, 'faults'> & { aheadMs?: number }
 
 export class Cluster {
   readonly time = new EventQueue()
-  readonly clock = this.#process(0).clock
+  readonly clock = this.#createProcess(0).clock
   store: LeaseStore = memoryStore({ clock: this.clock })
   readonly #events: LeaseEvent[] = []
-  readonly #create: typeof createLeases
-  #started = 0
+  readonly #createLeases: typeof createLeases
+  #startedCount = 0
 
-  /** Mutation tests pass the `createLeases` of a changed library. */
+  /** Mutation tests pass the `createLeases` of a mutated copy of the library. */
   constructor(create = createLeases) {
-    this.#create = create
+    this.#createLeases = create
   }
 
-  /** By default a request takes 1 ms to arrive, and so does its reply. */
+  /** Starts a process. By default, a request and its response take 1 ms each, so a round trip takes 2 ms. */
   start({ aheadMs = 0, faults = () => ({ delayBeforeMs: 1, delayAfterMs: 1 }), ...options }: NodeOptions = {}): Node {
-    const process = this.#process(++this.#started)
+    const process = this.#createProcess(++this.#startedCount)
     process.stepWall(this.time.nowMs + aheadMs)
     const { clock, name } = process
+
     const network = faultyStore(this.store, { clock, faults })
     const { watch } = network
-    // A frozen process gets its wake-ups later, and a dead one never.
+    // A frozen process receives its wake-ups only after it resumes, and a crashed one never does.
     network.watch = async function* (...args) {
       for await (const _ of watch?.(...args) ?? []) yield await process.wait(1)
     }
-    const leases = this.#create({
+
+    const leases = this.#createLeases({
       store: network,
       clock,
       holder: name,
-      random: seededRandom(this.#started),
+      random: seededRandom(this.#startedCount),
       closeStore: false,
       onEvent: (event) => void this.#events.push(event),
       ...options,
@@ -61,6 +66,7 @@ export class Cluster {
     return { name, process, network, leases }
   }
 
+  /** The events of one type from all processes, except those that were started with their own `onEvent`. */
   events<Type extends LeaseEvent['type']>(type: Type): Extract<LeaseEvent, { type: Type }>[] {
     return this.#events.filter((event): event is Extract<LeaseEvent, { type: Type }> => event.type === type)
   }
@@ -69,14 +75,14 @@ export class Cluster {
     await this.time.runUntil(this.time.nowMs + ms)
   }
 
-  /** Lets time pass until the condition holds, and returns how long that took. */
+  /** Advances time until the condition holds, and returns how long that took. Throws after `withinMs`. */
   async advanceUntil(condition: () => unknown, withinMs = 120_000): Promise<number> {
-    const fromMs = this.time.nowMs
-    if (await this.time.runUntil(fromMs + withinMs, () => Boolean(condition()))) return this.time.nowMs - fromMs
+    const startMs = this.time.nowMs
+    if (await this.time.runUntil(startMs + withinMs, () => Boolean(condition()))) return this.time.nowMs - startMs
     throw new Error(`not within ${withinMs} ms: ${condition}`)
   }
 
-  /** Lets time pass until the promise has settled. */
+  /** Advances time until the promise has settled, and returns its result. */
   async advanceUntilSettled<T>(promise: Promise<T>): Promise<T> {
     let settled = false
     void Promise.allSettled([promise]).then(() => (settled = true))
@@ -84,7 +90,7 @@ export class Cluster {
     return promise
   }
 
-  #process(number: number): SimulatedProcess {
+  #createProcess(number: number): SimulatedProcess {
     return new SimulatedProcess(
       this.time,
       0,

@@ -1,41 +1,58 @@
-// Healthy processes print nothing. The everyday tests check the same on real servers, unless the machine stalls.
+// A rolling deploy of healthy processes must print no warning. This file checks that in virtual time. The tests in
+// test/everyday check the same on real servers, but only if the machine does not stall.
 import { expect, it } from 'vitest'
 import type { Lease } from '../../src/index.js'
 import { captureWarnings } from '../core/capture-warnings.js'
 import { Cluster, type Node } from './cluster.js'
 
 const TTL_MS = 6_000
+/** A lock, a semaphore, a leader, a schedule and four partitions. */
+const JOB_COUNT = 8
 
-/** Starts a process without a listener that uses every kind of lease. It adds each job that does work to `done`. */
-function startApplication(cluster: Cluster, done: Set<string>, ttlMs = TTL_MS): Node {
+/**
+ * Starts a process that uses every kind of lease, and adds each job to `activeJobs` whenever it has done some work. The
+ * client has no `onEvent` listener, so it prints its warnings.
+ */
+function startApplication(cluster: Cluster, activeJobs: Set<string>, ttlMs = TTL_MS): Node {
   const node = cluster.start({ onEvent: undefined, ttlMs })
   const { leases, process } = node
+
   const holdRepeatedly = async (key: string, options: { limit?: number }) => {
-    for (;;) await leases.hold(key, { ...options, waitMs: 60_000 }, () => process.wait(200).then(() => done.add(key)))
+    const work = () => process.wait(200).then(() => activeJobs.add(key))
+    for (;;) await leases.hold(key, { ...options, waitMs: 60_000 }, work)
   }
   const serve = (job: string) => async (lease: Lease) => {
-    while (!lease.signal.aborted) await process.wait(200, lease.signal).then(() => done.add(job), String)
+    while (!lease.signal.aborted) await process.wait(200, lease.signal).then(() => activeJobs.add(job), String)
   }
+
+  // These two loops end with an error when the client closes.
   holdRepeatedly('lock', {}).catch(String)
   holdRepeatedly('semaphore', { limit: 2 }).catch(String)
   leases.elect('mailer', serve('leader'))
   leases.partition('orders', { count: 4, settleMs: 1_000 }, (lease) => serve(`partition ${lease.partition}`)(lease))
-  leases.schedule('report', 1_000, { finishOnShutdown: true }, () => process.wait(100).then(() => done.add('schedule')))
+  leases.schedule('report', 1_000, { finishOnShutdown: true }, () =>
+    process.wait(100).then(() => activeJobs.add('schedule')),
+  )
   return node
 }
 
 it.each([
   ['the same options', TTL_MS],
-  ['another TTL', 2 * TTL_MS],
-])('a rolling deploy with %s prints nothing, and every job goes on', async (_, ttlMs) => {
-  const [printed, cluster, done] = [captureWarnings(), new Cluster(), new Set<string>()]
-  const running = [startApplication(cluster, done), startApplication(cluster, done)]
+  ['a different TTL', 2 * TTL_MS],
+])('a rolling deploy with %s prints no warning, and every job keeps running', async (_, newTtlMs) => {
+  const warnings = captureWarnings()
+  const cluster = new Cluster()
+  const activeJobs = new Set<string>()
+  const nodes = [startApplication(cluster, activeJobs), startApplication(cluster, activeJobs)]
+
   for (let replaced = 0; replaced < 4; replaced++) {
-    running.push(startApplication(cluster, done, ttlMs))
+    nodes.push(startApplication(cluster, activeJobs, newTtlMs))
     await cluster.advance(TTL_MS)
-    await cluster.advanceUntilSettled((running.shift() as Node).leases.close())
-    done.clear()
-    await cluster.advanceUntil(() => done.size === 8, TTL_MS)
+    await cluster.advanceUntilSettled((nodes.shift() as Node).leases.close())
+
+    activeJobs.clear()
+    await cluster.advanceUntil(() => activeJobs.size === JOB_COUNT, TTL_MS)
   }
-  expect(printed).toEqual([])
+
+  expect(warnings).toEqual([])
 })

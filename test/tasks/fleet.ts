@@ -1,4 +1,5 @@
-// Starts and disturbs processes of `programs/worker.mjs`, and accounts for their writes.
+// Starts, kills and freezes processes of `programs/worker.mjs`, and checks their writes. While a worker holds a key, it
+// inserts consecutively numbered rows into the `writes` table, and prints an event for each result.
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
@@ -8,12 +9,13 @@ import { expect } from 'vitest'
 import { fastStartEnv } from '../runner/fast-start.js'
 import { waitUntil } from '../servers/waiting.js'
 
-/** A line that a worker has printed. The fields after `type` depend on it. */
+/** A line of JSON that a worker has printed. Which fields it has depends on its `type`. */
 export interface WorkerEvent {
   readonly worker: ChildProcess
   readonly type: string
   readonly key: string
   readonly token: number
+  /** The sequence number of a write. */
   readonly n: number
   readonly scheduledFor: string
   readonly reason?: string
@@ -41,58 +43,70 @@ export class Fleet {
       stdio: ['ignore', 'pipe', 'inherit', 'ipc'],
     })
     this.workers.push(worker)
+
     createInterface(worker.stdout as Readable).on('line', (text) => this.events.push({ ...JSON.parse(text), worker }))
-    await this.waitForEvent('ready', (line) => line.worker === worker)
+    await this.waitForEvent('ready', (event) => event.worker === worker)
     return worker
   }
 
   async stopWorker(worker: ChildProcess, signal: 'SIGTERM' | 'SIGKILL'): Promise<void> {
     expect(worker.exitCode).toBeNull()
     worker.kill(signal)
+    // The `close` event has the exit code and the signal. A worker handles SIGTERM by shutting down gracefully.
     expect(await once(worker, 'close')).toEqual(signal === 'SIGTERM' ? [0, null] : [null, signal])
     this.workers.splice(this.workers.indexOf(worker), 1)
   }
 
-  /** Waits for a line that is printed from now on. */
-  waitForEvent(type: string, matches: (line: WorkerEvent) => boolean = () => true): Promise<WorkerEvent> {
-    const from = this.events.length
-    const find = () => this.events.slice(from).find((line) => line.type === type && matches(line))
-    return waitUntil(`${this.#settings.name}: a line "${type}" with ${matches}`, find, WAIT_TIMEOUT_MS)
+  /** Waits for a matching event. Events from before this call do not count. */
+  waitForEvent(type: string, matches: (event: WorkerEvent) => boolean = () => true): Promise<WorkerEvent> {
+    const firstIndex = this.events.length
+    const find = () => this.events.slice(firstIndex).find((event) => event.type === type && matches(event))
+    return waitUntil(`${this.#settings.name}: a "${type}" event that matches ${matches}`, find, WAIT_TIMEOUT_MS)
   }
 
   /** Waits until a later holder of the same key has written. */
   waitForTakeover({ key, token }: WorkerEvent): Promise<WorkerEvent> {
-    return this.waitForEvent('written', (line) => line.key === key && line.token > token)
+    return this.waitForEvent('written', (event) => event.key === key && event.token > token)
   }
 
-  /** Freezes a holder at any moment. Thaws it once a later holder has started, whose writes it may still block. */
+  /**
+   * Freezes a holder at an arbitrary point, and resumes it once a later holder has started. This cannot wait for a
+   * write of the later holder, because the frozen process may block that write.
+   */
   async freezeHolder(): Promise<void> {
     const { worker, key, token } = await this.waitForEvent('written')
     worker.kill('SIGSTOP')
-    const isLater = (line: WorkerEvent) => line.type === 'started' && line.key === key && line.token > token
-    await waitUntil(`${this.#settings.name}: a later holder`, () => this.events.findLast(isLater), WAIT_TIMEOUT_MS)
+
+    const isLaterStart = (event: WorkerEvent) => event.type === 'started' && event.key === key && event.token > token
+    await waitUntil(`${this.#settings.name}: a later holder`, () => this.events.findLast(isLaterStart), WAIT_TIMEOUT_MS)
     worker.kill('SIGCONT')
   }
 
-  /** Freezes a holder just before a write. Thaws it after a takeover, and waits for that write to have the result. */
-  async freezeWriter(result: 'refused' | 'written'): Promise<void> {
+  /**
+   * Forces a stale write: freezes a holder just before a write, and resumes it after a takeover. Then waits until that
+   * write has the expected result.
+   */
+  async freezeWriter(expectedResult: 'refused' | 'written'): Promise<void> {
     let frozen: WorkerEvent
+    // A worker that has lost its lease in the meantime does not freeze, and prints `freezing` without a key.
     do {
       const { worker } = await this.waitForEvent('written')
       worker.send('freeze')
       frozen = await this.waitForEvent('freezing')
     } while (frozen.key === undefined)
+
     await this.waitForTakeover(frozen)
-    // Repeated, because the worker stops itself only after it has printed its line.
-    const thawing = setInterval(() => frozen.worker.kill('SIGCONT'), 50).unref()
+
+    // The signal is repeated, because the worker stops itself only after it has printed its event.
+    const resumeTimer = setInterval(() => frozen.worker.kill('SIGCONT'), 50).unref()
     await this.waitForEvent(
-      result,
+      expectedResult,
       ({ key, token, n }) => key === frozen.key && token === frozen.token && n === frozen.n,
     )
-    clearInterval(thawing)
+    clearInterval(resumeTimer)
   }
 
-  /** Stops all workers, and compares the table with their output. Returns the kinds of faults that it finds. */
+  /** Stops all workers, and compares the table with their output. Returns the kinds of violations that it finds. */
   async stopAndFindViolations(): Promise<string[]> {
     await Promise.all(this.workers.map((worker) => this.stopWorker(worker, 'SIGTERM')))
     const { rows } = await this.#pool.query<Pick<WorkerEvent, 'key' | 'token' | 'n'> & { process: number }>(
@@ -100,21 +114,26 @@ export class Fleet {
       [this.#settings.name],
     )
     expect(rows.length).toBeGreaterThan(0)
-    const faults = new Set<string>()
-    const lastRows = new Map<string, (typeof rows)[number]>()
+
+    // For each key, tokens must not fall, a token must belong to one process, and `n` must rise by exactly 1.
+    const violations = new Set<string>()
+    const lastRowByKey = new Map<string, (typeof rows)[number]>()
     for (const row of rows) {
-      const last = lastRows.get(row.key) ?? { ...row, n: row.n - 1 }
-      if (row.token < last.token) faults.add('a token after a higher one')
-      if (row.token === last.token && row.process !== last.process) faults.add('one token in two processes')
-      if (row.n <= last.n) faults.add('a number twice')
-      if (row.n > last.n + 1) faults.add('a gap')
-      lastRows.set(row.key, row)
+      const previous = lastRowByKey.get(row.key) ?? { ...row, n: row.n - 1 }
+      if (row.token < previous.token) violations.add('a token after a higher one')
+      if (row.token === previous.token && row.process !== previous.process) violations.add('one token in two processes')
+      if (row.n <= previous.n) violations.add('a number twice')
+      if (row.n > previous.n + 1) violations.add('a gap')
+      lastRowByKey.set(row.key, row)
     }
-    const stored = new Set(rows.map(({ key, token, n }) => `${key} ${token} ${n}`))
+
+    // The table must agree with the results that the workers received.
+    const storedWrites = new Set(rows.map(({ key, token, n }) => `${key} ${token} ${n}`))
     for (const { type, key, token, n } of this.events) {
-      if (type === 'written' && !stored.has(`${key} ${token} ${n}`)) faults.add('a confirmed write is missing')
-      if (type === 'refused' && stored.has(`${key} ${token} ${n}`)) faults.add('a refused write is stored')
+      if (type === 'written' && !storedWrites.has(`${key} ${token} ${n}`))
+        violations.add('a confirmed write is missing')
+      if (type === 'refused' && storedWrites.has(`${key} ${token} ${n}`)) violations.add('a refused write is stored')
     }
-    return [...faults]
+    return [...violations]
   }
 }

@@ -1,5 +1,6 @@
-// The examples of the guides do what their pages say when their process is killed or frozen. They run unchanged, so
-// each takeover waits for the default TTL.
+// Runs the examples of the guides as real processes, and checks that they fail over as their pages say. Each test kills
+// or freezes the first process, and then starts a second. The examples run unchanged, so each takeover waits for the
+// default TTL.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -13,87 +14,103 @@ import { PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
 vi.setConfig({ maxConcurrency: 10 })
-const until = <T>(condition: () => T | Promise<T>) => waitUntil(String(condition), condition, 120_000)
+const waitFor = <T>(condition: () => T | Promise<T>) => waitUntil(String(condition), condition, 120_000)
 
 let postgres: PostgresServer
 beforeAll(async () => {
+  // All ten tests run concurrently, and each of their processes has its own connection pool.
   postgres = await PostgresServer.start({ settings: ['max_connections = 300'] })
 })
 afterAll(() => postgres.stop())
 
-interface Running {
+interface ExampleProcess {
   readonly child: ChildProcess
   readonly url: string
   output: string
 }
 
 describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) => {
-  /** Writes the files of a page. Returns a function that starts one more process of the example. */
-  async function prepare(guide: string, example: string, { onTestFailed, onTestFinished }: TestContext) {
+  /** Writes the files of a guide and creates a database. Returns a function that starts a process of the example. */
+  async function prepareExample(guide: string, example: string, { onTestFailed, onTestFinished }: TestContext) {
     const page = `docs/guides/${guide}.md`
     const cwd = join(root, '.cache/guides', `${example}-${signal}`)
     mkdirSync(cwd, { recursive: true })
     for (const [name, code] of Object.entries(modulesOf(page))) writeFileSync(join(cwd, `${name}.mjs`), code)
-    const database = await createDatabase(postgres, page, `${example}-${signal}`)
-    return async (): Promise<Running> => {
-      const env = { ...process.env, ...fastStartEnv(), ...database, PORT: String(await freePort()) }
+    const databaseEnv = await createDatabase(postgres, page, `${example}-${signal}`)
+
+    return async (): Promise<ExampleProcess> => {
+      const env = { ...process.env, ...fastStartEnv(), ...databaseEnv, PORT: String(await freePort()) }
       const child = spawn(process.execPath, [`${example}.mjs`], { cwd, env, stdio: ['ignore', 'pipe', 'pipe'] })
-      let errors = ''
-      child.stderr.on('data', (text) => (errors += text))
-      onTestFailed(() => console.error(errors))
+
+      let stderr = ''
+      child.stderr.on('data', (text) => (stderr += text))
+      onTestFailed(() => console.error(stderr))
       onTestFinished(() => void child.kill('SIGKILL'))
-      const running = { child, url: `http://localhost:${env.PORT}`, output: '' }
-      child.stdout.on('data', (text) => (running.output += text))
-      return running
+
+      const exampleProcess = { child, url: `http://localhost:${env.PORT}`, output: '' }
+      child.stdout.on('data', (text) => (exampleProcess.output += text))
+      return exampleProcess
     }
   }
 
+  // A leader always prints the same line, and the owner of partitions prints a different line for each.
   it.for([
     ['leader-election', 'mailer', 1],
     ['leader-election', 'rates', 1],
     ['partitions', 'orders', 16],
-  ] as const)('%s, %s.mjs: another process takes over all the work', async ([guide, example, parts], context) => {
-    const start = await prepare(guide, example, context)
-    const doesAll = ({ output }: Running) => new Set(output.match(/.+\n/g)).size === parts
-    const first = await start()
-    await until(() => doesAll(first))
+  ] as const)('%s, %s.mjs: another process takes over all the work', async ([guide, example, lineCount], context) => {
+    const startProcess = await prepareExample(guide, example, context)
+    const doesAllWork = ({ output }: ExampleProcess) => new Set(output.match(/.+\n/g)).size === lineCount
+    const first = await startProcess()
+    await waitFor(() => doesAllWork(first))
+
     first.child.kill(signal)
-    const second = await start()
-    await until(() => doesAll(second))
+    const second = await startProcess()
+    await waitFor(() => doesAllWork(second))
+
     second.child.kill('SIGTERM')
-    await until(() => second.child.exitCode !== null)
+    await waitFor(() => second.child.exitCode !== null)
     expect(second.child.exitCode).toBe(0)
+
+    // A frozen process takes the work back after it resumes.
     if (signal === 'SIGKILL') return
     first.output = ''
     first.child.kill('SIGCONT')
-    await until(() => doesAll(first))
+    await waitFor(() => doesAllWork(first))
   })
 
   it('export.mjs: another process finishes the run, and exports no part twice', async (context) => {
-    const start = await prepare('scheduled-jobs', 'export', context)
-    const first = await start()
-    const [, run] = await until(() => /part 1 of (.+)\n/.exec(first.output))
+    const startProcess = await prepareExample('scheduled-jobs', 'export', context)
+    const first = await startProcess()
+    const [, scheduledFor] = await waitFor(() => /part 1 of (.+)\n/.exec(first.output))
+
     first.child.kill(signal)
-    const second = await start()
-    await until(() => second.output.includes(`part 8 of ${run}`))
+    const second = await startProcess()
+    await waitFor(() => second.output.includes(`part 8 of ${scheduledFor}`))
+
     const lines = (first.output + second.output).split('\n')
     expect(lines).toEqual([...new Set(lines)])
   })
 
-  it('customers.mjs: another process answers for the customer', async (context) => {
-    const start = await prepare('partitions', 'customers', context)
-    const ask = ({ url }: Running) =>
+  it('customers.mjs: another process serves the requests for the customer', async (context) => {
+    const startProcess = await prepareExample('partitions', 'customers', context)
+    /** Returns the response's body, the target of a redirect, or null if there is neither. */
+    const requestCustomer = ({ url }: ExampleProcess) =>
       fetch(`${url}/42`, { redirect: 'manual' })
         .then(async (response) => (await response.text()) || response.headers.get('location'))
         .catch(() => null)
-    const ada = '{"id":"42","name":"Ada"}'
-    const first = await start()
-    await until(async () => first.output !== '' && (await ask(first)) === ada)
+    const customerJson = '{"id":"42","name":"Ada"}'
+    // The example prints its first line when its server is listening.
+    const first = await startProcess()
+    await waitFor(async () => first.output !== '' && (await requestCustomer(first)) === customerJson)
+
     first.child.kill(signal)
-    const second = await start()
-    await until(async () => second.output !== '' && (await ask(second)) === ada)
+    const second = await startProcess()
+    await waitFor(async () => second.output !== '' && (await requestCustomer(second)) === customerJson)
+
+    // A frozen process redirects to the new owner after it resumes.
     if (signal === 'SIGKILL') return
     first.child.kill('SIGCONT')
-    expect(await until(() => ask(first))).toBe(`${second.url}/42`)
+    expect(await waitFor(() => requestCustomer(first))).toBe(`${second.url}/42`)
   })
 })

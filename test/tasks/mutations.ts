@@ -1,10 +1,11 @@
-// The guards of tasks, each with a change that removes it, and the violation that the simulation must then find.
+// Mutations that show that simulation.ts can detect bugs. Each row removes one guard from the built library, by
+// replacing `find` with `replace` in `file`. The row's scenario must then report the row's violation.
 import type { SCENARIOS } from './simulation.js'
 
 type Scenario = keyof typeof SCENARIOS
 
-const NOT_ONCE = 'without faults, a time does not start exactly once'
-const DROPPED = 'an interrupted run is dropped'
+const NOT_EXACTLY_ONCE = 'without faults, a time does not start exactly once'
+const RUN_DROPPED = 'an interrupted run is dropped'
 
 // biome-ignore format: a table with two lines for each mutation
 export const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: string, find: string, replace: string][] = [
@@ -25,11 +26,11 @@ export const MUTATIONS: [guard: string, scenario: Scenario, violation: string, f
     'tasks/schedule/job-runner.js', 'await this.#recordStart(lease, start, snapshot, rules)', '(await this.#recordStart(lease, start, snapshot, rules)) ?? snapshot'],
   ['checking the lease after the write', 'schedule', 'work starts without the lease',
     'tasks/schedule/job-runner.js', 'if (!lease.held || permit?.isLost) {', 'if (false) {'],
-  ['treating an aborted run as unfinished', 'restarts', DROPPED,
+  ['treating an aborted run as unfinished', 'restarts', RUN_DROPPED,
     'tasks/schedule/run-progress.js', 'aborted && !isDone', 'false'],
-  ['recording that a run is unfinished', 'restarts', DROPPED,
+  ['recording that a run is unfinished', 'restarts', RUN_DROPPED,
     'tasks/schedule/run-progress.js', 'toRestart: start.run', 'toRestart: undefined'],
-  ['recording the end of a run', 'restarts', NOT_ONCE,
+  ['recording the end of a run', 'restarts', NOT_EXACTLY_ONCE,
     'tasks/schedule/run-progress.js', '{ ...run, starts } : undefined', '{ ...run, starts } : run'],
   ['the limit of three starts', 'restarts', 'a time starts too often',
     'tasks/schedule/decide.js', 'unfinished.starts >= STARTS_MAX', 'false'],

@@ -1,5 +1,6 @@
-// Five real processes write through a fence into one Postgres table while they are killed, frozen and restarted.
-// Each test does one round of faults. With HOLDFAST_SOAK=1 all tests repeat their rounds for ten minutes, side by side.
+// Real worker processes write through a fence into one Postgres table while they are killed, frozen and restarted.
+// Each test injects one round of faults. With HOLDFAST_SOAK=1, the tests run concurrently and repeat their rounds for
+// ten minutes. See fleet.ts for how the table is checked, and programs/worker.mjs for the modes of a worker.
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { postgresFence } from 'holdfast/postgres'
@@ -20,10 +21,12 @@ let pool: pg.Pool
 const fleets: Fleet[] = []
 beforeAll(async () => {
   servers = await Promise.all([
+    // Dozens of workers run concurrently, and each has its own connection pools.
     PostgresServer.start({ settings: ['max_connections = 300'] }),
     RedisServer.start(),
     EtcdServer.start(),
   ])
+
   pool = new pg.Pool({ connectionString: servers[0].url }).on('error', () => {})
   await pool.query('create table writes (id serial, name text, token float8, process int, n float8)')
   await pool.query('create index on writes (name, n)')
@@ -35,9 +38,9 @@ afterAll(async () => {
   await Promise.all(servers.map((server) => server.stop()))
 })
 
-async function start(
+async function startFleet(
   mode: string,
-  size: number,
+  workerCount: number,
   { store = 'postgres', ...settings }: { store?: string; [name: string]: unknown } = {},
 ) {
   const [postgres, redis, etcd] = servers
@@ -45,137 +48,175 @@ async function start(
   const defaults = { mode, storeUrl, databaseUrl: postgres.url, ttlMs: TTL_MS, everyMs: 50 }
   const fleet = new Fleet(pool, { name: `${mode}-${store}-${fleets.length}`, ...defaults, ...settings })
   fleets.push(fleet)
-  await Promise.all(Array.from({ length: size }, () => fleet.startWorker()))
+
+  await Promise.all(Array.from({ length: workerCount }, () => fleet.startWorker()))
   return fleet
 }
 
-async function inRounds(round: () => Promise<void>): Promise<void> {
+/** Runs `round` once, or for ten minutes in the soak. */
+async function runRounds(round: () => Promise<void>): Promise<void> {
   const endMs = Date.now() + (SOAK ? 600_000 : 0)
   do await round()
   while (Date.now() < endMs)
 }
 
-/** One kill -9, one freeze just before a write, one freeze at any moment, and a rolling restart. */
-async function disturb(fleet: Fleet): Promise<void> {
-  const killed = await fleet.waitForEvent('written')
-  await fleet.stopWorker(killed.worker, 'SIGKILL')
-  await Promise.all([fleet.startWorker(), fleet.waitForTakeover(killed)])
+/** Kills a holder, freezes one just before a write, freezes one at an arbitrary point, and does a rolling restart. */
+async function injectFaults(fleet: Fleet): Promise<void> {
+  const lastWrite = await fleet.waitForEvent('written')
+  await fleet.stopWorker(lastWrite.worker, 'SIGKILL')
+  await Promise.all([fleet.startWorker(), fleet.waitForTakeover(lastWrite)])
+
   await fleet.freezeWriter('refused')
   await fleet.freezeHolder()
-  for (const old of [...fleet.workers]) {
+
+  for (const oldWorker of [...fleet.workers]) {
     await fleet.startWorker()
-    await fleet.stopWorker(old, 'SIGTERM')
+    await fleet.stopWorker(oldWorker, 'SIGTERM')
   }
 }
 
-it.concurrent.each(['postgres', 'redis', 'etcd'])('leaders on %s: every write is accounted for', async (store) => {
-  const fleet = await start('elect', 5, { store })
-  await inRounds(() => disturb(fleet))
-  await fleet.waitForEvent('written')
-  expect(await fleet.stopAndFindViolations()).toEqual([])
-})
+it.concurrent.each(['postgres', 'redis', 'etcd'])(
+  'on %s, no fenced write is lost, repeated or stale when leaders are killed, frozen and restarted',
+  async (store) => {
+    const fleet = await startFleet('elect', 5, { store })
 
-it.concurrent('64 partitions: shares are even after each round, and every write is accounted for', async () => {
-  const fleet = await start('partition', 5, { everyMs: 1_000 })
-  const isEven = () => {
-    const written = fleet.events.slice(-2_000).filter(({ type }) => type === 'written')
-    const writers = [...new Map(written.map(({ key, worker }) => [key, worker])).values()]
-    const shares = fleet.workers.map((worker) => writers.filter((writer) => writer === worker).length)
+    await runRounds(() => injectFaults(fleet))
+    await fleet.waitForEvent('written')
+
+    expect(await fleet.stopAndFindViolations()).toEqual([])
+  },
+)
+
+it.concurrent('64 partitions are rebalanced after faults, and no write is lost, repeated or stale', async () => {
+  const fleet = await startFleet('partition', 5, { everyMs: 1_000 })
+  const sharesAreEven = () => {
+    const recentWrites = fleet.events.slice(-2_000).filter(({ type }) => type === 'written')
+    // The owner of a partition is the worker that has written to it last.
+    const owners = [...new Map(recentWrites.map(({ key, worker }) => [key, worker])).values()]
+    const shares = fleet.workers.map((worker) => owners.filter((owner) => owner === worker).length)
     return shares.sort().join() === '12,13,13,13,13'
   }
-  await waitUntil('even shares', isEven, WAIT_TIMEOUT_MS)
-  await inRounds(async () => {
-    await disturb(fleet)
-    await waitUntil('even shares', isEven, WAIT_TIMEOUT_MS)
+  await waitUntil('even shares', sharesAreEven, WAIT_TIMEOUT_MS)
+
+  await runRounds(async () => {
+    await injectFaults(fleet)
+    await waitUntil('even shares', sharesAreEven, WAIT_TIMEOUT_MS)
   })
+
   expect(await fleet.stopAndFindViolations()).toEqual([])
 })
 
-it.concurrent('without the fence, the write of a frozen leader corrupts the table', async () => {
-  const fleet = await start('elect', 2, { fenced: false })
+it.concurrent('without the fence, the stale write of a frozen leader corrupts the table', async () => {
+  const fleet = await startFleet('elect', 2, { fenced: false })
+
   await fleet.freezeWriter('written')
+
   expect(await fleet.stopAndFindViolations()).toEqual(
     expect.arrayContaining(['a token after a higher one', 'a number twice']),
   )
 })
 
-it.concurrent('a revoked leader finishes its step under its lease, so no write is at fault even without the fence', async () => {
-  const fleet = await start('elect', 5, { fenced: false, ttlMs: 60_000, renewEveryMs: 2_000 })
+it.concurrent('a revoked leader keeps its lease until it returns, so even unfenced writes are safe', async () => {
+  // A leader learns of a revoke at its next renewal, which is long before its lease would expire.
+  const fleet = await startFleet('elect', 5, { fenced: false, ttlMs: 60_000, renewEveryMs: 2_000 })
   let leader = await fleet.waitForEvent('written')
-  await inRounds(async () => {
+
+  await runRounds(async () => {
     leader.worker.send('revoke')
-    const [returned, next] = await Promise.all([fleet.waitForEvent('returned'), fleet.waitForTakeover(leader)])
+    const [returned, nextLeader] = await Promise.all([fleet.waitForEvent('returned'), fleet.waitForTakeover(leader)])
     expect(returned).toMatchObject({ token: leader.token, reason: 'revoked', held: true })
-    leader = next
+    leader = nextLeader
   })
+
   expect(await fleet.stopAndFindViolations()).toEqual([])
 })
 
-it.concurrent('with clocks 3 s apart, each scheduled time runs once, or is reported as skipped on a busy machine', async () => {
+it.concurrent('with clocks 3 s apart, each scheduled run happens once or is reported as skipped', async () => {
   const everyMs = SOAK ? 500 : 200
-  const fleet = await start('schedule', 0, { everyMs, ttlMs: 60_000 })
+  const fleet = await startFleet('schedule', 0, { everyMs, ttlMs: 60_000 })
   for (const aheadMs of [0, 0, -5, -1_000, -3_000]) await fleet.startWorker({ aheadMs })
+
   for (let runs = 0; runs < (SOAK ? 1_000 : 20); runs++) await fleet.waitForEvent('written')
-  expect((await fleet.stopAndFindViolations()).filter((fault) => fault !== 'a gap')).toEqual([])
-  const times = fleet.events.flatMap(({ type, n, scheduledFor }) =>
+
+  // Each run writes its scheduled time divided by `everyMs`. A busy machine may skip runs, which leaves gaps.
+  expect((await fleet.stopAndFindViolations()).filter((violation) => violation !== 'a gap')).toEqual([])
+
+  // Together, the written and the skipped runs must be consecutive.
+  const runNumbers = fleet.events.flatMap(({ type, n, scheduledFor }) =>
     type === 'written' ? [n] : type === 'run-skipped' ? [Date.parse(scheduledFor) / everyMs] : [],
   )
-  expect(times.sort()).toEqual(times.map((_, i) => Math.min(...times) + i))
+  expect(runNumbers.sort()).toEqual(runNumbers.map((_, i) => Math.min(...runNumbers) + i))
 })
 
 it.concurrent.each(['killed', 'frozen'])(
-  'a scheduled run whose process is %s goes on in another one',
+  'with restartInterrupted, another process restarts a scheduled run whose process is %s',
   async (fault) => {
-    const fleet = await start('restart', 2, { ttlMs: 2 * TTL_MS })
-    const first = await fleet.waitForEvent('written')
+    const fleet = await startFleet('restart', 2, { ttlMs: 2 * TTL_MS })
+    const firstWrite = await fleet.waitForEvent('written')
+
     if (fault === 'frozen') await fleet.freezeWriter('refused')
-    else await Promise.all([fleet.stopWorker(first.worker, 'SIGKILL'), fleet.waitForTakeover(first)])
+    else await Promise.all([fleet.stopWorker(firstWrite.worker, 'SIGKILL'), fleet.waitForTakeover(firstWrite)])
+
     const [run, restart] = fleet.events.filter(({ type }) => type === 'started') as [WorkerEvent, WorkerEvent]
     expect(restart.scheduledFor).toBe(run.scheduledFor)
     expect(await fleet.stopAndFindViolations()).toEqual([])
   },
 )
 
+// Each worker caches counters in memory. In the `hashed` mode, it trusts the router to send it only its own ids. In the
+// `owner` mode, it serves an id only through `partitions.run`.
 it.concurrent.each([
   ['hashed', true],
   ['owner', false],
 ])(
-  'a process is added between two updates of a key: in the mode %s, old values are served: %s',
-  async (mode, servesOld) => {
-    const fleet = await start(mode, 1, { store: 'redis', fenced: mode === 'owner' })
-    const confirmed = Array<number>(16).fill(0)
-    let oldValues = 0
-    /** Sends a request for each id to the first process that accepts it, starting with the one that `route` gives. */
-    const requestAll = async (increase: boolean, route: (id: number) => number) => {
+  'if a process is added between two updates of a key in the %s mode, stale values are served: %s',
+  async (mode, servesStaleValues) => {
+    const fleet = await startFleet(mode, 1, { store: 'redis', fenced: mode === 'owner' })
+    const confirmedCounters = Array<number>(16).fill(0)
+    let staleResponses = 0
+
+    /**
+     * Reads or increases every counter. Each request goes to the worker whose index `route` returns, and then to the
+     * following workers until one accepts it. Returns how many different workers responded.
+     */
+    const requestAllIds = async (increase: boolean, route: (id: number) => number) => {
       const servedBy = new Set<ChildProcess>()
-      for (const [id, latest] of confirmed.entries()) {
-        let place = route(id)
-        const ask = async () => {
-          const worker = fleet.workers[place++ % fleet.workers.length] as ChildProcess
+      for (const [id, confirmedValue] of confirmedCounters.entries()) {
+        let workerIndex = route(id)
+        const tryNextWorker = async () => {
+          const worker = fleet.workers[workerIndex++ % fleet.workers.length] as ChildProcess
           worker.send({ id: String(id), increase })
-          const [{ n }] = await once(worker, 'message')
-          return n === undefined ? undefined : { n, worker }
+          const [{ n: value }] = await once(worker, 'message')
+          return value === undefined ? undefined : { value, worker }
         }
-        const { n, worker } = await waitUntil('an owner', ask, WAIT_TIMEOUT_MS)
-        if (n < latest + Number(increase)) oldValues++
-        confirmed[id] = Math.max(n, latest)
+
+        const { value, worker } = await waitUntil('an owner', tryNextWorker, WAIT_TIMEOUT_MS)
+        if (value < confirmedValue + Number(increase)) staleResponses++
+        confirmedCounters[id] = Math.max(value, confirmedValue)
         servedBy.add(worker)
       }
       return servedBy.size
     }
-    const round = async () => {
-      await requestAll(true, () => 0)
-      const added = await fleet.startWorker()
+    const toFirstWorker = () => 0
+    const byHash = (id: number) => id
+
+    const addAndRemoveWorker = async () => {
+      await requestAllIds(true, toFirstWorker)
+
+      const addedWorker = await fleet.startWorker()
       // One router already hashes over both processes, while another still knows only the first.
-      for (let owners = 1; owners < 2; await realSleep(100)) {
-        owners = await requestAll(true, (id) => id)
-        await requestAll(false, () => 0)
+      for (let ownerCount = 1; ownerCount < 2; await realSleep(100)) {
+        ownerCount = await requestAllIds(true, byHash)
+        await requestAllIds(false, toFirstWorker)
       }
-      await fleet.stopWorker(added, 'SIGTERM')
-      await requestAll(false, () => 0)
+
+      await fleet.stopWorker(addedWorker, 'SIGTERM')
+      await requestAllIds(false, toFirstWorker)
     }
-    await (servesOld ? round() : inRounds(round))
-    expect(oldValues > 0).toBe(servesOld)
-    expect(await fleet.stopAndFindViolations()).toEqual(servesOld ? ['one token in two processes'] : [])
+    await (servesStaleValues ? addAndRemoveWorker() : runRounds(addAndRemoveWorker))
+
+    expect(staleResponses > 0).toBe(servesStaleValues)
+    // In the `hashed` mode, workers have no lease, so both write with the token 0.
+    expect(await fleet.stopAndFindViolations()).toEqual(servesStaleValues ? ['one token in two processes'] : [])
   },
 )

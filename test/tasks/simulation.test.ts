@@ -1,5 +1,5 @@
-// The simulation of tasks finds no violation in the library, and finds one in each copy that lacks a guard.
-// The copies run with HOLDFAST_SOAK=1.
+// Runs the fault simulation of simulation.ts, which must find no violation in the library. With HOLDFAST_SOAK=1, it
+// also runs on mutants, copies of the library with one guard removed, and must find a violation in each.
 import { createRequire } from 'node:module'
 import { expect, it } from 'vitest'
 import { makeMutant } from '../testing/simulation/mutants.js'
@@ -11,7 +11,7 @@ const SOAK = process.env.HOLDFAST_SOAK === '1'
 const SEEDS = SOAK ? 1_000 : 20
 
 it.each(Object.keys(SCENARIOS) as Scenario[])(
-  `%s: no rule is broken in ${SEEDS} seeds`,
+  `the "%s" scenario violates no invariant in ${SEEDS} seeds`,
   async (scenario) => {
     for (let seed = 1; seed <= SEEDS; seed++) expect(await simulate(scenario, seed), `seed ${seed}`).toEqual([])
   },
@@ -19,14 +19,16 @@ it.each(Object.keys(SCENARIOS) as Scenario[])(
 )
 
 it.each(SOAK ? MUTATIONS : [])(
-  'without %s, the scenario %s finds that %s',
-  async (guard, scenario, violation, file, find, replace) => {
-    const folder = makeMutant({ name: `tasks-${guard.replaceAll(' ', '-')}`, file, find, replace })
-    const { createLeases } = createRequire(import.meta.url)(`${folder}/index.js`)
-    const found = new Set<string>()
-    for (let seed = 1; seed <= 200 && !found.has(violation); seed++) {
-      for (const rule of await simulate(scenario, seed, createLeases)) found.add(rule)
+  'if the guard "%s" is removed, the "%s" scenario reports "%s"',
+  async (guard, scenario, expectedViolation, file, find, replace) => {
+    const mutantFolder = makeMutant({ name: `tasks-${guard.replaceAll(' ', '-')}`, file, find, replace })
+    const { createLeases } = createRequire(import.meta.url)(`${mutantFolder}/index.js`)
+
+    const violations = new Set<string>()
+    for (let seed = 1; seed <= 200 && !violations.has(expectedViolation); seed++) {
+      for (const found of await simulate(scenario, seed, createLeases)) violations.add(found)
     }
-    expect([...found]).toContain(violation)
+
+    expect([...violations]).toContain(expectedViolation)
   },
 )

@@ -1,4 +1,6 @@
-// Tasks on a quorum whose nodes have different records, because writes reached only some of them. In virtual time.
+// Schedules and elections on a quorum whose nodes have different records, because writes reached only some of them. A
+// schedule keeps its progress under `<name>#last`, and pauses and requests under `<name>#ctrl`. Both are ten-year
+// leases, so the claims that partial writes leave behind do not expire. The tests run in virtual time.
 import { beforeEach, describe, expect, it } from 'vitest'
 import { type ClientOptions, StoreError } from '../../src/index.js'
 import { mergeRecords } from '../../src/stores/quorum/leases/inspect.js'
@@ -8,121 +10,151 @@ import { untilAborted } from './cluster.js'
 import { DAY, MINUTE, msSinceMidnight, SECOND } from './health/observed-cluster.js'
 import { ALL_NODES, SplitQuorum } from './split-quorum.js'
 
-function setUp(size: number, options: Partial<ClientOptions> = {}) {
-  const world = new SplitQuorum(size)
-  const minutes: number[] = []
-  const worker = (onRun?: () => void) => {
-    const link = world.startClient(options)
-    link.leases.schedule('mail', MINUTE, ({ scheduledFor }) => {
-      minutes.push(msSinceMidnight(scheduledFor) / MINUTE)
+/** Each worker schedules `mail` for every minute. `runMinutes` receives the scheduled minute of each run. */
+function setUp(nodeCount: number, options: Partial<ClientOptions> = {}) {
+  const quorum = new SplitQuorum(nodeCount)
+  const runMinutes: number[] = []
+  const startWorker = (onRun?: () => void) => {
+    const worker = quorum.startClient(options)
+    worker.leases.schedule('mail', MINUTE, ({ scheduledFor }) => {
+      runMinutes.push(msSinceMidnight(scheduledFor) / MINUTE)
       onRun?.()
     })
-    return link
+    return worker
   }
-  return { world, minutes, worker }
+  return { quorum, runMinutes, startWorker }
 }
 
-// Each client warns of its schedule on a quorum.
+// Silences the warning that each client prints when it starts a schedule on a quorum.
 beforeEach(() => void captureWarnings())
 
-describe('a schedule', () => {
+describe('a schedule on a quorum', () => {
   it.each([
     [5, ['234', '123', '012']],
     [4, ['123', '012', '013']],
-  ])('on %i nodes, no time runs twice after writes that reach the nodes %j', async (size, plan) => {
-    const { world, minutes, worker } = setUp(size)
-    world.outage = { fail: new StoreError('the node is down', { outcome: 'unknown' }), delayBeforeMs: 5 }
-    const links = [worker(), worker()]
-    await world.advance(1.5 * MINUTE)
-    const left = [...plan]
-    for (const link of links) {
-      link.onWrite = () => {
-        link.reached = left.shift() ?? link.reached
-        world.clock.setTimer(8 * SECOND, () => (link.reached = ALL_NODES))
+  ])('on %i nodes, no run is repeated after three writes reach only the nodes %j', async (nodeCount, nodeSets) => {
+    const { quorum, runMinutes, startWorker } = setUp(nodeCount)
+    quorum.outageFault = { fail: new StoreError('the node is down', { outcome: 'unknown' }), delayBeforeMs: 5 }
+    const workers = [startWorker(), startWorker()]
+    await quorum.advance(1.5 * MINUTE)
+
+    // Each write takes the next set of nodes, and its worker reaches all nodes again 8 s later.
+    const remainingNodeSets = [...nodeSets]
+    for (const worker of workers) {
+      worker.onWrite = () => {
+        worker.reachableNodes = remainingNodeSets.shift() ?? worker.reachableNodes
+        quorum.clock.setTimer(8 * SECOND, () => (worker.reachableNodes = ALL_NODES))
       }
     }
-    await world.advance(4 * MINUTE)
-    expect(minutes).toEqual([...new Set(minutes)])
-    expect(minutes).toContain(5)
+    await quorum.advance(4 * MINUTE)
+
+    expect(runMinutes).toEqual([...new Set(runMinutes)])
+    expect(runMinutes).toContain(5)
   })
 
-  it.each([3, 4, 5])('if %i nodes disagree, a worker names the command that restarts the schedule', async (size) => {
-    const { world, minutes, worker } = setUp(size, { prefix: 'app:' })
-    worker()
-    await world.advance(1.5 * MINUTE)
-    await world.divergeRecord('app:mail#last')
-    await world.advanceUntil(() => world.lostWrites === 1)
-    await world.advance(100)
-    expect(world.errorsAdvisingRevoke, 'the first write frees a node, which may be enough').toEqual([])
-    await world.advance(1.5 * MINUTE)
-    expect(minutes).toEqual([1])
-    const message = expect.stringContaining("holdfast revoke 'app:mail#last' --force")
-    expect(world.errorsAdvisingRevoke[0]).toMatchObject({
-      code: 'STORE_ERROR',
-      outcome: 'none',
-      permanent: true,
-      message,
-    })
-    await world.forceRevoke('app:mail#last')
-    await world.advance(2 * MINUTE)
-    expect(minutes.slice(-2)).toEqual([4, 5])
-  })
+  it.each([3, 4, 5])(
+    'if all %i nodes have different records, the error names the revoke command that restarts the schedule',
+    async (nodeCount) => {
+      const { quorum, runMinutes, startWorker } = setUp(nodeCount, { prefix: 'app:' })
+      startWorker()
+      await quorum.advance(1.5 * MINUTE)
+
+      await quorum.divergeRecord('app:mail#last')
+      await quorum.advanceUntil(() => quorum.refusedWrites === 1)
+      await quorum.advance(100)
+      expect(quorum.errorsAdvisingRevoke, 'the first write frees a node, which may be enough').toEqual([])
+
+      await quorum.advance(1.5 * MINUTE)
+      expect(runMinutes).toEqual([1])
+      expect(quorum.errorsAdvisingRevoke[0]).toMatchObject({
+        code: 'STORE_ERROR',
+        outcome: 'none',
+        permanent: true,
+        message: expect.stringContaining("holdfast revoke 'app:mail#last' --force"),
+      })
+
+      await quorum.forceRevoke('app:mail#last')
+      await quorum.advance(2 * MINUTE)
+      expect(runMinutes.slice(-2)).toEqual([4, 5])
+    },
+  )
 
   it.each([
     ['app:', "'app:mail#ctrl'"],
+    // A key that contains a password is replaced by a placeholder.
     ['redis://app:secret@host/', 'KEY'],
-  ])('with the prefix %s, pause advises to revoke %s once the claims are ten seconds old', async (prefix, word) => {
-    const { world, worker } = setUp(3, { prefix })
-    const { leases } = worker()
-    await world.advanceUntilSettled(leases.runNow('mail'))
-    await world.advance(SECOND)
-    await world.divergeRecord(`${prefix}mail#ctrl`)
-    await expect(world.advanceUntilSettled(leases.pause('mail'))).rejects.toThrow('Try again')
-    await world.advance(10 * SECOND)
-    const { message } = await world.advanceUntilSettled(leases.pause('mail').catch((error) => error))
-    expect(message).toContain(`holdfast revoke ${word} --force`)
-    expect(message).not.toContain('secret')
-    await world.forceRevoke(`${prefix}mail#ctrl`)
-    expect(await world.advanceUntilSettled(leases.pause('mail'))).toBe(true)
-  })
+  ])(
+    'with the prefix %s, pause advises revoking %s once the conflicting claims are ten seconds old',
+    async (prefix, keyArgument) => {
+      const { quorum, startWorker } = setUp(3, { prefix })
+      const { leases } = startWorker()
+      await quorum.advanceUntilSettled(leases.runNow('mail')) // creates the control record
+      await quorum.advance(SECOND)
 
-  it.each([3, 5])('on %i healthy nodes, no loser of a race is told to revoke a record', async (size) => {
-    const { world, worker } = setUp(size, { ttlMs: 30 * SECOND })
-    world.lagMs = 30
-    const links = Array.from({ length: 4 }, () => worker())
+      // New claims could belong to writes that are still in progress.
+      await quorum.divergeRecord(`${prefix}mail#ctrl`)
+      await expect(quorum.advanceUntilSettled(leases.pause('mail'))).rejects.toThrow('Try again')
+
+      await quorum.advance(10 * SECOND)
+      const { message } = await quorum.advanceUntilSettled(leases.pause('mail').catch((error) => error))
+      expect(message).toContain(`holdfast revoke ${keyArgument} --force`)
+      expect(message).not.toContain('secret')
+
+      await quorum.forceRevoke(`${prefix}mail#ctrl`)
+      expect(await quorum.advanceUntilSettled(leases.pause('mail'))).toBe(true)
+    },
+  )
+
+  it.each([3, 5])('on %i healthy nodes, a client that loses a write race is not told to revoke', async (nodeCount) => {
+    const { quorum, startWorker } = setUp(nodeCount, { ttlMs: 30 * SECOND })
+    // With random delays, concurrent writes reach the nodes in different orders.
+    quorum.maxLagMs = 30
+    const workers = Array.from({ length: 4 }, () => startWorker())
+
     for (const action of ['runNow', 'pause', 'resume'] as const) {
-      await world.advance(15 * SECOND)
-      await world.advanceUntilSettled(Promise.all(links.map(({ leases }) => leases[action]('mail'))))
+      await quorum.advance(15 * SECOND)
+      await quorum.advanceUntilSettled(Promise.all(workers.map(({ leases }) => leases[action]('mail'))))
     }
-    expect([world.lostWrites > 0, world.errorsAdvisingRevoke]).toEqual([true, []])
+
+    expect(quorum.refusedWrites).toBeGreaterThan(0)
+    expect(quorum.errorsAdvisingRevoke).toEqual([])
   })
 
-  it('a first write that arrives long after that of a rival is only a lost race', async () => {
-    const { world, worker } = setUp(3)
-    const { leases } = worker()
-    await world.advance(SECOND)
-    const slow = world.startClient({ ttlMs: 10 * MINUTE, callTimeoutMs: MINUTE })
-    slow.onWrite = () => new Promise<void>((resolve) => world.clock.setTimer(15 * SECOND, resolve))
-    expect(await world.advanceUntilSettled(Promise.all([slow.leases.pause('mail'), leases.pause('mail')]))).toEqual([
-      false,
-      true,
-    ])
+  it('a pause whose write arrives long after another client has created the record returns false', async () => {
+    const { quorum, startWorker } = setUp(3)
+    const { leases } = startWorker()
+    await quorum.advance(SECOND)
+    // Both clients read that there is no record. By the time of the slow write, the other client's claim is more than
+    // ten seconds old, like one that a partial write has left behind.
+    const slowClient = quorum.startClient({ ttlMs: 10 * MINUTE, callTimeoutMs: MINUTE })
+    slowClient.onWrite = () => new Promise<void>((resolve) => quorum.clock.setTimer(15 * SECOND, resolve))
+
+    const [slowResult, fastResult] = await quorum.advanceUntilSettled(
+      Promise.all([slowClient.leases.pause('mail'), leases.pause('mail')]),
+    )
+
+    expect(slowResult).toBe(false)
+    expect(fastResult).toBe(true)
   })
 
-  it('a pause succeeds after a refusal by a short lock of the same key', async () => {
-    const { world, worker } = setUp(3)
-    worker()
-    await world.advance(SECOND)
-    const operator = world.startClient()
+  it('a pause succeeds although short locks on the same key refuse its first write', async () => {
+    const { quorum, startWorker } = setUp(3)
+    startWorker()
+    await quorum.advance(SECOND)
+
+    // Between the operator's read and its write, each node grants the key to a different claim for 100 ms.
+    const operator = quorum.startClient()
     operator.onWrite = async () => {
       operator.onWrite = undefined
-      for (const [index, node] of world.nodes.entries())
+      for (const [index, node] of quorum.nodes.entries())
         await node.acquire({ key: 'mail#ctrl', claim: `lock-${index}`, holder: 'other', ttlMs: 100 })
     }
-    expect(await world.advanceUntilSettled(operator.leases.pause('mail'))).toBe(true)
+
+    expect(await quorum.advanceUntilSettled(operator.leases.pause('mail'))).toBe(true)
   })
 
-  it('without a majority, a record has the data of the highest token, and the most frequent claim', async () => {
+  it("without a majority, a merged record has the highest token's meta and the most frequent claim", async () => {
+    // The nodes have the versions 1, 1, 2, 3 and 4. A higher version has a higher token.
     const { nodes } = new SplitQuorum(5)
     const records = []
     for (const [index, node] of nodes.entries()) {
@@ -131,78 +163,99 @@ describe('a schedule', () => {
       await node.acquire({ ...request, tokenFloor: 2 ** 52 + version })
       records.push(await node.inspect('k'))
     }
+
+    // The last argument is the number of nodes that must agree.
     expect(mergeRecords('k', records, 3)).toMatchObject({ state: 'free', claim: 'v1', meta: 4 })
-    const released = records.map((record) => record && { ...record, state: 'free' as const })
-    expect(mergeRecords('k', released, 2)?.meta, 'enough nodes agree').toBe(1)
-    const locks = records.map((record) => record && { ...record, ttlMs: MINUTE })
-    expect(mergeRecords('k', locks, 3)?.meta, 'an ordinary lock').toBe(1)
+
+    // In the other cases, the meta comes from the most frequent record too.
+    const releasedRecords = records.map((record) => record && { ...record, state: 'free' as const })
+    expect(mergeRecords('k', releasedRecords, 2)?.meta, 'enough nodes agree').toBe(1)
+    const lockRecords = records.map((record) => record && { ...record, ttlMs: MINUTE })
+    expect(mergeRecords('k', lockRecords, 3)?.meta, 'an ordinary lock').toBe(1)
   })
 
-  it("a frozen worker's outdated write with the highest token repeats no run", async () => {
-    const { world, minutes, worker } = setUp(3)
-    const thawed = createGate()
-    const frozen = worker(() => void Object.assign(frozen, { reached: '', onWrite: () => thawed.promise }))
-    await world.advanceUntil(() => minutes.length === 1)
-    const second = worker(() => {
-      second.onWrite = () => world.disconnectAfterWrite(second, '1')
+  it("no run is repeated if a frozen worker's stale write has the highest token", async () => {
+    const { quorum, runMinutes, startWorker } = setUp(3)
+
+    // The first worker starts the run of minute 1, and freezes before it can record the end.
+    const thawGate = createGate()
+    const frozenWorker = startWorker(
+      () => void Object.assign(frozenWorker, { reachableNodes: '', onWrite: () => thawGate.promise }),
+    )
+    await quorum.advanceUntil(() => runMinutes.length === 1)
+
+    // The second worker records the start of minute 2 on nodes 1 and 2, but its end only on node 1.
+    const secondWorker = startWorker(() => {
+      secondWorker.onWrite = () => quorum.disconnectAfterWrite(secondWorker, '1')
     })
-    second.reached = '12'
-    await world.advanceUntil(() => minutes.length === 2)
-    await world.advance(100)
-    world.disconnectAfterWrite(frozen, '0')
-    thawed.open()
-    await world.advance(4 * SECOND)
-    const records = await Promise.all(world.nodes.map((node) => node.inspect('mail#last')))
+    secondWorker.reachableNodes = '12'
+    await quorum.advanceUntil(() => runMinutes.length === 2)
+    await quorum.advance(100)
+
+    // The stale write arrives last, and only on node 0. Now each node has a different record.
+    quorum.disconnectAfterWrite(frozenWorker, '0')
+    thawGate.open()
+    await quorum.advance(4 * SECOND)
+    const records = await Promise.all(quorum.nodes.map((node) => node.inspect('mail#last')))
     expect(new Set(records.map((record) => record?.claim)).size).toBe(3)
-    worker()
-    await world.advance(15 * SECOND)
-    expect(minutes).toEqual([1, 2])
+
+    startWorker()
+    await quorum.advance(15 * SECOND)
+    expect(runMinutes).toEqual([1, 2])
   })
 
-  it('a schedule recovers by itself from a missed write and one that a majority has rejected', async () => {
-    const { world, minutes, worker } = setUp(3)
-    world.outage = { dropBefore: 'error', delayBeforeMs: 5 }
-    const link = worker()
-    await world.advance(1.5 * MINUTE)
-    link.reached = '12'
-    await world.advance(MINUTE)
-    link.onWrite = () => Object.assign(link, { reached: '1', onWrite: undefined })
-    await world.advance(MINUTE)
-    link.reached = ALL_NODES
-    await world.advance(2 * MINUTE)
-    expect(minutes.slice(-2)).toEqual([4, 5])
+  it('runs resume by themselves after one node misses a write and a later write reaches only a minority', async () => {
+    const { quorum, runMinutes, startWorker } = setUp(3)
+    quorum.outageFault = { dropBefore: 'error', delayBeforeMs: 5 }
+    const worker = startWorker()
+    await quorum.advance(1.5 * MINUTE)
+
+    // Node 0 misses the run of minute 2, and the first write of minute 3 reaches only node 1.
+    worker.reachableNodes = '12'
+    await quorum.advance(MINUTE)
+    worker.onWrite = () => Object.assign(worker, { reachableNodes: '1', onWrite: undefined })
+    await quorum.advance(MINUTE)
+
+    worker.reachableNodes = ALL_NODES
+    await quorum.advance(2 * MINUTE)
+
+    expect(runMinutes.slice(-2)).toEqual([4, 5])
   })
 })
 
-describe.each([3, 5])('on %i nodes', (size) => {
-  it('leaders follow each other through a network split, although the nodes disagree about past terms', async () => {
-    const world = new SplitQuorum(size)
-    const links = [world.startClient(), world.startClient()]
-    const terms: { token: number; leaders: number }[] = []
-    const tasks = links.map(({ leases }) =>
+describe.each([3, 5])('on a quorum of %i nodes', (nodeCount) => {
+  it('an election fails over safely in a network partition, although the nodes disagree about past terms', async () => {
+    const quorum = new SplitQuorum(nodeCount)
+    const clients = [quorum.startClient(), quorum.startClient()]
+    const terms: { token: number; leaderCount: number }[] = []
+    const tasks = clients.map(({ leases }) =>
       leases.elect('mailer', (lease) => {
-        terms.push({ token: lease.token, leaders: tasks.filter((task) => task.lease?.held).length })
+        terms.push({ token: lease.token, leaderCount: tasks.filter((task) => task.lease?.held).length })
         return untilAborted(lease)
       }),
     )
-    await world.advance(SECOND)
-    await world.divergeRecord('mailer#terms')
-    await world.advance(11 * SECOND)
-    const majority = Math.ceil(size / 2)
-    for (const count of [2, 3]) {
-      for (const [index, link] of links.entries())
-        link.reached = tasks[index]?.lease?.held ? ALL_NODES.slice(majority) : ALL_NODES.slice(0, majority)
-      await world.advanceUntil(() => terms.length === count)
+    await quorum.advance(SECOND)
+    await quorum.divergeRecord('mailer#terms')
+    await quorum.advance(11 * SECOND) // A schedule would advise a revoke for claims that are over ten seconds old.
+
+    // Twice, the leader is left with a minority of the nodes, while the other candidate reaches the majority.
+    const majority = Math.ceil(nodeCount / 2)
+    for (const termCount of [2, 3]) {
+      for (const [index, client] of clients.entries())
+        client.reachableNodes = tasks[index]?.lease?.held ? ALL_NODES.slice(majority) : ALL_NODES.slice(0, majority)
+      await quorum.advanceUntil(() => terms.length === termCount)
     }
-    for (const link of links) link.reached = ALL_NODES
-    await world.advanceUntilSettled(Promise.all(tasks.map((task) => task.stop())))
+    for (const client of clients) client.reachableNodes = ALL_NODES
+    await quorum.advanceUntilSettled(Promise.all(tasks.map((task) => task.stop())))
+
     const tokens = terms.map(({ token }) => token)
     expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b))
-    expect([terms.map(({ leaders }) => leaders), world.errorsAdvisingRevoke]).toEqual([[1, 1, 1], []])
+    expect(terms.map(({ leaderCount }) => leaderCount)).toEqual([1, 1, 1])
+    expect(quorum.errorsAdvisingRevoke).toEqual([])
   })
 
-  it('partitions are rejected, so the nodes can never disagree about a plan', () => {
-    expect(() => new SplitQuorum(size).startClient().leases.partition('orders', { count: 2 })).toThrow(
+  it('leases.partition throws, so the nodes can never disagree about the assignment of partitions', () => {
+    expect(() => new SplitQuorum(nodeCount).startClient().leases.partition('orders', { count: 2 })).toThrow(
       'must support limit',
     )
   })

@@ -1,4 +1,5 @@
-// Simulated processes on a quorum of memory nodes. Each process reaches only the nodes that a test allows.
+// Simulated clients of a quorum of memory stores. A test decides which nodes each client can reach, so that writes
+// succeed on only some nodes and their records diverge.
 import type { ClientOptions, LeaseStore, OperatorClient } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
@@ -6,56 +7,67 @@ import { type Fault, faultyStore, seededRandom } from '../../src/testing/index.j
 import { Cluster } from './cluster.js'
 import { DAY } from './health/observed-cluster.js'
 
+/** A set of nodes is written as a string of their indexes. */
 export const ALL_NODES = '01234'
 
+/** The network between one client and the nodes. */
 export interface Link {
-  /** The numbers of the nodes that respond, such as `'02'`. */
-  reached: string
-  /** Called before the first request of each write of a schedule's record. The write waits for it. */
+  /** The nodes that respond to this client, such as `'02'` for the first and the third. */
+  reachableNodes: string
+  /** Runs before each write of a schedule's record, but not before its retries. The write waits for its result. */
   onWrite?: (() => unknown) | undefined
 }
 
 export class SplitQuorum extends Cluster {
   readonly nodes: readonly LeaseStore[]
-  /** What happens to a request for a node that is out of reach. */
-  outage: Fault = { dropBefore: true }
-  lagMs = 0
-  lostWrites = 0
+  /** What happens to a request for an unreachable node. */
+  outageFault: Fault = { dropBefore: true }
+  /** Each request to a reachable node gets a random delay of up to this long. Most delays are short. */
+  maxLagMs = 0
+  /** How many writes of a schedule's record the quorum has refused. */
+  refusedWrites = 0
   readonly #random = seededRandom(1)
 
-  constructor(size: number) {
+  constructor(nodeCount: number) {
     super()
-    this.nodes = Array.from({ length: size }, () => memoryStore({ clock: this.clock }))
+    this.nodes = Array.from({ length: nodeCount }, () => memoryStore({ clock: this.clock }))
   }
 
   startClient(options: Partial<ClientOptions> = {}): Link & { leases: OperatorClient } {
     const { clock } = this
-    const link: Link = { reached: ALL_NODES }
-    const faultOf = (index: number): Fault =>
-      link.reached.includes(String(index)) ? { delayBeforeMs: this.#random.unit() ** 3 * this.lagMs } : this.outage
-    const nodes = this.nodes.map((node, index) => faultyStore(node, { clock, faults: () => faultOf(index) }))
+    const link: Link = { reachableNodes: ALL_NODES }
+    const faultForNode = (index: number): Fault =>
+      link.reachableNodes.includes(String(index))
+        ? { delayBeforeMs: this.#random.unit() ** 3 * this.maxLagMs }
+        : this.outageFault
+    const nodes = this.nodes.map((node, index) => faultyStore(node, { clock, faults: () => faultForNode(index) }))
     const quorum = quorumStore(nodes, { clock, random: this.#random })
-    const claims = new Set<string>()
+
+    const seenClaims = new Set<string>()
     const acquire: LeaseStore['acquire'] = async (request, call) => {
+      // A schedule stores each record in a ten-year lease. Any shorter acquire is not such a write.
       if (request.ttlMs < 365 * DAY) return quorum.acquire(request, call)
-      const isFirst = !claims.has(request.claim)
-      claims.add(request.claim)
-      if (isFirst) await link.onWrite?.()
-      const answer = await quorum.acquire(request, call?.timeoutMs === undefined ? {} : { timeoutMs: call.timeoutMs })
-      if (answer.is === 'held') this.lostWrites++
-      return answer
+
+      const isFirstAttempt = !seenClaims.has(request.claim)
+      seenClaims.add(request.claim)
+      if (isFirstAttempt) await link.onWrite?.()
+
+      const response = await quorum.acquire(request, call?.timeoutMs === undefined ? {} : { timeoutMs: call.timeoutMs })
+      if (response.is === 'held') this.refusedWrites++
+      return response
     }
+
     const { leases } = this.start({ store: { ...quorum, acquire }, ttlMs: 3_000, ...options })
     return Object.assign(link, { leases: leases as OperatorClient })
   }
 
-  /** Lets the write that is about to be sent reach these nodes, and then cuts its process off for good. */
-  disconnectAfterWrite(link: Link, reached: string): void {
-    Object.assign(link, { reached, onWrite: undefined })
-    this.clock.setTimer(1, () => (link.reached = ''))
+  /** Lets the write that is about to be sent reach only these nodes, and then disconnects its client permanently. */
+  disconnectAfterWrite(link: Link, reachableNodes: string): void {
+    Object.assign(link, { reachableNodes, onWrite: undefined })
+    this.clock.setTimer(1, () => (link.reachableNodes = ''))
   }
 
-  /** Gives each node a version of its own of the record, as writes that failed halfway do. */
+  /** Gives each node a different version of the record, as a series of partial writes would. */
   async divergeRecord(key: string): Promise<void> {
     for (const [index, node] of this.nodes.entries()) {
       const record = await node.inspect(key)
@@ -69,7 +81,7 @@ export class SplitQuorum extends Cluster {
     return this.advanceUntilSettled(this.startClient().leases.revoke(key, { force: true }))
   }
 
-  /** The reported errors that advise a revocation. */
+  /** The errors in `work-failed` events that tell the operator to run `holdfast revoke`. */
   get errorsAdvisingRevoke(): unknown[] {
     return this.events('work-failed').flatMap(({ cause }) => (/revoke/.test(String(cause)) ? [cause] : []))
   }

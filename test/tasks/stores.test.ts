@@ -1,4 +1,5 @@
-// Elections, schedules and partitions on every store, with real servers. Each client has its own store object.
+// Runs elections, schedules, partitions and the operator's commands on every store, with real servers. Three clients
+// stand in for three processes, so each has its own store object. The tests run concurrently, on different keys.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -42,84 +43,92 @@ import { createSkewedClock } from '../stores/kubernetes/virtual-api.js'
 import { fetchKeyView, fetchListView } from '../ui/requests.js'
 import { untilAborted } from './cluster.js'
 
-/** Dozens of tests share this process, so each is slow on a busy machine. */
+/** Dozens of tests run concurrently in this process, so each can be slow on a busy machine. */
 const WAIT_MS = 120_000
-const waitPatientlyUntil: typeof waitUntil = (what, condition) => waitUntil(what, condition, WAIT_MS)
+const waitPatientlyUntil: typeof waitUntil = (description, condition) => waitUntil(description, condition, WAIT_MS)
 /** The TTL outlasts every wait, so expiry cannot hide a missing release. */
-const TIMES = { ttlMs: 600_000, callTimeoutMs: 30_000 }
+const TIMEOUTS = { ttlMs: 600_000, callTimeoutMs: 30_000 }
+/** Tasks store their records in leases with this TTL. */
+const RECORD_TTL_MS = 10 * 365 * 86_400_000
+/** A quote, a three-byte character, NUL and a lone surrogate. Some stores reject the last two. */
+const UNUSUAL_CHARACTERS = '"€\0\ud800'
 
 const cleanups: (() => unknown)[] = []
 afterAll(async () => {
   for (const cleanup of cleanups.reverse()) await cleanup()
 })
 
-function kept<T>(resource: T, cleanup: (resource: T) => unknown): T {
+function withCleanup<T>(resource: T, cleanup: (resource: T) => unknown): T {
   cleanups.push(() => cleanup(resource))
   return resource
 }
-const stop = (server: { stop(): unknown }) => server.stop()
-const end = (pool: { end(): unknown }) => pool.end()
+const stop = (serverOrTask: { stop(): unknown }) => serverOrTask.stop()
+const endPool = (pool: { end(): unknown }) => pool.end()
 
-async function redis() {
-  const { port } = kept(await RedisServer.start(), stop)
-  const client = kept(new Redis(port, '127.0.0.1'), (client) => client.disconnect())
+async function startRedis() {
+  const { port } = withCleanup(await RedisServer.start(), stop)
+  const client = withCleanup(new Redis(port, '127.0.0.1'), (client) => client.disconnect())
   return () => redisStore(client)
 }
 
+/** Each entry starts what its store needs, and returns a function that creates a store object for one client. */
 const STORES: Record<string, () => Promise<() => LeaseStore>> = {
-  redis,
+  redis: startRedis,
   async memory() {
     const store = memoryStore()
     return () => store
   },
   async sqlite() {
-    const folder = kept(mkdtempSync(join(tmpdir(), 'holdfast-tasks-')), (path) => rmSync(path, { recursive: true }))
+    const folder = withCleanup(mkdtempSync(join(tmpdir(), 'holdfast-tasks-')), (path) =>
+      rmSync(path, { recursive: true }),
+    )
     return () => sqliteStore({ path: join(folder, 'leases.db'), Database: DatabaseSync })
   },
   async postgres() {
-    const { url } = kept(await PostgresServer.start(), stop)
+    const { url } = withCleanup(await PostgresServer.start(), stop)
     return () =>
       postgresStore(
-        kept(
+        withCleanup(
           new pg.Pool({ connectionString: url }).on('error', () => {}),
-          end,
+          endPool,
         ),
       )
   },
   async mysql() {
-    const server = kept(await MysqlServer.start(), stop)
-    return () => mysqlStore(kept(server.pool(), end))
+    const server = withCleanup(await MysqlServer.start(), stop)
+    return () => mysqlStore(withCleanup(server.pool(), endPool))
   },
   async mongodb() {
-    const { url } = kept(await MongodbServer.start(), stop)
-    return () => mongodbStore(kept(new MongoClient(url), (client) => client.close()).db())
+    const { url } = withCleanup(await MongodbServer.start(), stop)
+    return () => mongodbStore(withCleanup(new MongoClient(url), (client) => client.close()).db())
   },
   async etcd() {
-    const { url } = kept(await EtcdServer.start(), stop)
+    const { url } = withCleanup(await EtcdServer.start(), stop)
     return () => etcdStore({ endpoints: [url] })
   },
   async nats() {
-    const { url } = kept(await NatsServer.start(), stop)
-    const bucket = await new Kvm(kept(await connect({ servers: url }), (nats) => nats.close())).create('tasks')
+    const { url } = withCleanup(await NatsServer.start(), stop)
+    const bucket = await new Kvm(withCleanup(await connect({ servers: url }), (nats) => nats.close())).create('tasks')
     return () => natsStore(bucket)
   },
   async kubernetes() {
-    const server = kept(await KubernetesServer.start(), stop)
+    const server = withCleanup(await KubernetesServer.start(), stop)
     const { token } = await server.namespace('tasks')
     const { api, watch } = createOfficialClient(server, token)
     return () => kubernetesStore(api, { namespace: 'tasks', watch })
   },
   async quorum() {
-    const nodes = [await redis(), await redis(), await redis()]
+    const nodeFactories = [await startRedis(), await startRedis(), await startRedis()]
     return () =>
       quorumStore(
-        nodes.map((open) => open()),
+        nodeFactories.map((createNode) => createNode()),
         { nodeTimeoutMs: 5_000 },
       )
   },
 }
-/** How exactly a store tells its server's time. The Date header of HTTP has whole seconds. */
-const TIME_ERRORS_MS: Record<string, number> = {
+
+/** The tolerance for `timeMs`. etcd and Kubernetes use the HTTP Date header, which has only whole seconds. */
+const TIME_TOLERANCES_MS: Record<string, number> = {
   redis: 100,
   postgres: 100,
   mysql: 100,
@@ -129,309 +138,383 @@ const TIME_ERRORS_MS: Record<string, number> = {
   etcd: 600,
   kubernetes: 600,
 }
-const WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql', 'mongodb']
+/** The stores that support the `limit` option, which semaphores and partitions need. */
+const STORES_WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql', 'mongodb']
 
-describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
+describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend) => {
+  /** Their holder names are 'a', 'b' and 'c'. */
   let clients: OperatorClient[]
+  /** The store of the first client. Its keys include the prefix `app/`. */
   let firstStore: LeaseStore
   beforeAll(async () => {
-    const open = await start()
+    const createStore = await startBackend()
     clients = ['a', 'b', 'c'].map((holder) => {
-      const store = kept(open(), (store) => store.close())
+      const store = withCleanup(createStore(), (store) => store.close())
       firstStore ??= store
       const leases = createLeases({
         store,
         holder,
         prefix: 'app/',
         closeStore: false,
-        ...TIMES,
+        ...TIMEOUTS,
         drainMs: 30_000,
       })
-      return kept(leases, () => leases.close())
+      return withCleanup(leases, () => leases.close())
     })
   })
 
   it('three candidates lead one after another, with rising tokens', async () => {
     const tasks = clients.map((leases) => leases.elect('mailer', untilAborted))
+
     let token = 0
     for (const leases of clients) {
       const leader = await waitPatientlyUntil('a leader', () => tasks.find(({ lease }) => lease?.held))
       expect(leader.lease?.token).toBeGreaterThan(token)
       token = leader.lease?.token as number
+
       expect((await leases.inspect('mailer')).holders).toMatchObject([{ token }])
       expect(tasks.filter(({ lease }) => lease !== undefined)).toHaveLength(1)
       await leader.stop()
     }
   })
 
-  it('a short job starts once for each time, while its processes stop one after another', async () => {
-    const times: number[] = []
-    const tasks = clients.map((leases) => leases.schedule('tick', 200, (run) => times.push(run.scheduledFor.getTime())))
+  it('scheduled runs start in order and never twice, while their workers stop one after another', async () => {
+    const runTimes: number[] = []
+    const tasks = clients.map((leases) =>
+      leases.schedule('tick', 200, (run) => runTimes.push(run.scheduledFor.getTime())),
+    )
+
     for (const task of tasks) {
-      const before = times.length
-      await waitPatientlyUntil('three more runs', () => times.length >= before + 3)
+      const runsBefore = runTimes.length
+      await waitPatientlyUntil('three more runs', () => runTimes.length >= runsBefore + 3)
       await task.stop()
     }
-    expect(times).toEqual([...new Set(times)].sort())
+
+    expect(runTimes).toEqual([...new Set(runTimes)].sort())
   })
 
-  it('an interrupted run is started again by another process', async () => {
-    const times: Date[] = []
+  it('with restartInterrupted, another client restarts a run whose task was stopped', async () => {
+    const runTimes: Date[] = []
     const tasks = clients.map((leases) =>
-      leases.schedule(
-        'long',
-        200,
-        { restartInterrupted: true },
-        (run) => times.push(run.scheduledFor) && untilAborted(run),
-      ),
+      leases.schedule('long', 200, { restartInterrupted: true }, (run) => {
+        runTimes.push(run.scheduledFor)
+        return untilAborted(run)
+      }),
     )
-    await (await waitPatientlyUntil('a run', () => tasks.find(({ lease }) => lease))).stop()
-    await waitPatientlyUntil('the restart', () => times.length === 2)
-    expect(times[1]).toEqual(times[0])
+    const runningTask = await waitPatientlyUntil('a run', () => tasks.find(({ lease }) => lease))
+
+    await runningTask.stop()
+    await waitPatientlyUntil('the restart', () => runTimes.length === 2)
+
+    expect(runTimes[1]).toEqual(runTimes[0])
     await Promise.all(tasks.map(stop))
   })
 
-  it('a failed run is retried by the next process, with its count', async () => {
-    const time = new Date(Date.now() + 86_400_000)
+  it('a new client retries a failed run, and continues its count of attempts', async () => {
+    // The only scheduled run is tomorrow, so all attempts belong to the manual run.
+    const tomorrow = new Date(Date.now() + 86_400_000)
     const attempts: number[] = []
     const retryFailed = ({ attempt }: { attempt: number }) => (attempts.push(attempt) < 3 ? 100 : null)
-    const [a] = clients as [OperatorClient]
-    for (const count of [1, 3]) {
+    const [clientA] = clients as [OperatorClient]
+
+    // The first client closes after attempt 1, and the second after attempt 3.
+    for (const lastAttempt of [1, 3]) {
       await using leases = createLeases({
         store: firstStore,
         prefix: 'app/',
         closeStore: false,
-        ...TIMES,
+        ...TIMEOUTS,
         onEvent() {},
       })
-      leases.schedule('retried', { nextRun: (after) => (after < time ? time : null) }, { retryFailed }, () => {
+      leases.schedule('retried', { nextRun: (after) => (after < tomorrow ? tomorrow : null) }, { retryFailed }, () => {
         throw new Error('broken')
       })
-      if (count === 1) await leases.runNow('retried')
-      const isStored = async () => ((await a.inspect('retried')).scheduleDetails?.runs[0]?.attempt ?? 1) >= count
-      await waitPatientlyUntil(`attempt ${count}`, async () => attempts.length >= count && isStored())
+      if (lastAttempt === 1) await leases.runNow('retried')
+
+      const isStored = async () =>
+        ((await clientA.inspect('retried')).scheduleDetails?.runs[0]?.attempt ?? 1) >= lastAttempt
+      await waitPatientlyUntil(`attempt ${lastAttempt}`, async () => attempts.length >= lastAttempt && isStored())
     }
+
     expect(attempts).toEqual([1, 2, 3])
   })
 
-  it('a set runs each time once within its limit, retries, and deletes the records of an unlisted entry', async () => {
-    const limit = WITH_LIMIT.includes(name) ? 2 : 1
-    // The mark is that of an earlier process, so the deletion need not wait.
-    const stale = { claim: 'earlier', holder: 'earlier', ttlMs: 10 * 365 * 86_400_000 }
-    const plant = async (key: string, meta: Record<string, number>) =>
-      waitPatientlyUntil(key, async () => (await firstStore.acquire({ ...stale, key, meta })).is === 'granted')
-    await plant('app/set:gone#last', { last: 1 })
-    await plant('app/set:gone#ctrl', { control: 1, askedAt: 1 })
+  it("a schedule set keeps to its limit, retries failed runs, and deletes an unlisted entry's records", async () => {
+    const limit = STORES_WITH_LIMIT.includes(storeName) ? 2 : 1
+
+    // An earlier process marked the entry `gone` for deletion long ago (`askedAt`), so its grace period is over.
+    const earlierWrite = { claim: 'earlier', holder: 'earlier', ttlMs: RECORD_TTL_MS }
+    const writeRecord = async (key: string, meta: Record<string, number>) =>
+      waitPatientlyUntil(key, async () => (await firstStore.acquire({ ...earlierWrite, key, meta })).is === 'granted')
+    await writeRecord('app/set:gone#last', { last: 1 })
+    await writeRecord('app/set:gone#ctrl', { control: 1, askedAt: 1 })
+
     const ids = [1, 2, 3, 4]
-    const started: number[] = []
-    const working = new Set<number>()
-    let mostAtOnce = 0
+    const startedIds: number[] = []
+    const runningIds = new Set<number>()
+    let maxConcurrentRuns = 0
     const options = {
+      // Due only on February 29, so the test starts the runs itself.
       list: () => ids.map((id) => ({ id, cron: '0 0 29 2 *' })),
       limit,
       retryFailed: fixed({ delayMs: 50 }),
     }
-    const sets = ['a', 'b'].map((holder) => {
+    const workers = ['a', 'b'].map((holder) => {
       const leases = createLeases({
         store: firstStore,
         holder,
         prefix: 'app/',
         closeStore: false,
-        ...TIMES,
+        ...TIMEOUTS,
         onEvent() {},
       })
       const set = scheduleEach(leases, 'set', options, async ({ id }) => {
-        const isFirst = !started.includes(id)
-        started.push(id)
-        mostAtOnce = Math.max(mostAtOnce, working.add(id).size)
-        await waitPatientlyUntil('the limit is reached', () => mostAtOnce >= limit)
-        await leases.inspect('set:1').finally(() => working.delete(id))
-        if (isFirst) throw new Error('broken')
+        const isFirstAttempt = !startedIds.includes(id)
+        startedIds.push(id)
+        maxConcurrentRuns = Math.max(maxConcurrentRuns, runningIds.add(id).size)
+
+        // The run lasts until the limit has been reached, and then for one more request to the store.
+        await waitPatientlyUntil('the limit is reached', () => maxConcurrentRuns >= limit)
+        await leases.inspect('set:1').finally(() => runningIds.delete(id))
+        if (isFirstAttempt) throw new Error('broken')
       })
-      return { leases: kept(leases, () => leases.close()), set }
+      return { leases: withCleanup(leases, () => leases.close()), set }
     })
-    await Promise.all(sets.map(({ set }) => set.refresh()))
-    await Promise.all(ids.map((id) => sets[id % 2]?.leases.runNow(`set:${id}`)))
-    const detailsOf = async (id: unknown) => (await clients[0]?.inspect(`set:${id}`))?.scheduleDetails
-    for (const id of ids) await waitPatientlyUntil('a success', async () => (await detailsOf(id))?.lastSuccess)
-    await waitPatientlyUntil('the deletion', async () => (await detailsOf('gone')) === undefined)
-    await Promise.all(sets.map(({ set }) => set.stop()))
-    expect([started.sort(), mostAtOnce]).toEqual([[1, 1, 2, 2, 3, 3, 4, 4], limit])
+
+    await Promise.all(workers.map(({ set }) => set.refresh()))
+    await Promise.all(ids.map((id) => workers[id % 2]?.leases.runNow(`set:${id}`)))
+
+    const readDetails = async (id: unknown) => (await clients[0]?.inspect(`set:${id}`))?.scheduleDetails
+    for (const id of ids) await waitPatientlyUntil('a success', async () => (await readDetails(id))?.lastSuccess)
+    await waitPatientlyUntil('the deletion', async () => (await readDetails('gone')) === undefined)
+    await Promise.all(workers.map(({ set }) => set.stop()))
+
+    expect(startedIds.sort()).toEqual([1, 1, 2, 2, 3, 3, 4, 4])
+    expect(maxConcurrentRuns).toBe(limit)
   })
 
-  it('a set with the longest name stores its problem, or replaces an older one, and list hides the record', async () => {
-    const [a] = clients as [OperatorClient]
-    const longest = 'broken'.padEnd(Math.min(512, firstStore.capabilities.keyBytesMax) - 'app/#permits'.length, 'x')
-    const older = {
+  it('a schedule set stores its problem over an older one or under the longest name, and list hides it', async () => {
+    const [clientA] = clients as [OperatorClient]
+    // The name must leave room for the prefix and the `#permits` suffix.
+    const longestName = 'broken'.padEnd(Math.min(512, firstStore.capabilities.keyBytesMax) - 'app/#permits'.length, 'x')
+    const olderProblem = {
       key: 'app/broken#health',
       claim: 'older',
       holder: 'older',
       ttlMs: 60_000,
       meta: { listProblem: 'old' },
     }
-    await waitPatientlyUntil('the older record', async () => (await firstStore.acquire(older)).is === 'granted')
-    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, ...TIMES, onEvent() {} })
-    const list = () => Array.from({ length: 11 }, (_, id) => ({ id: `${id}${'"€\0\ud800'.repeat(99)}`, cron: '' }))
-    for (const set of ['broken', longest]) scheduleEach(leases, set, { list }, () => {})
-    for (const set of ['broken', longest]) {
-      const stored = async () => JSON.stringify((await firstStore.inspect(`app/${set}#health`))?.meta ?? null)
+    await waitPatientlyUntil('the older record', async () => (await firstStore.acquire(olderProblem)).is === 'granted')
+
+    // Eleven invalid entries with long ids, one more than the record names.
+    await using leases = createLeases({
+      store: firstStore,
+      prefix: 'app/',
+      closeStore: false,
+      ...TIMEOUTS,
+      onEvent() {},
+    })
+    const list = () =>
+      Array.from({ length: 11 }, (_, id) => ({ id: `${id}${UNUSUAL_CHARACTERS.repeat(99)}`, cron: '' }))
+    for (const setName of ['broken', longestName]) scheduleEach(leases, setName, { list }, () => {})
+
+    for (const setName of ['broken', longestName]) {
+      const readRecord = async () => JSON.stringify((await firstStore.inspect(`app/${setName}#health`))?.meta ?? null)
       // This wait must end before the older record expires.
-      await waitUntil('the problem', async () => (await stored()).includes('11 entries'), 50_000)
+      await waitUntil('the problem', async () => (await readRecord()).includes('11 entries'), 50_000)
     }
-    const broken = (await findProblems(a)).filter((problem) => problem.name === 'List broken')
-    expect(broken.map(({ key }) => key).sort()).toEqual(['broken', longest])
-    for await (const { key } of a.list({ prefix: 'broken' })) expect.unreachable(key)
+    const problems = (await findProblems(clientA)).filter((problem) => problem.name === 'List broken')
+    expect(problems.map(({ key }) => key).sort()).toEqual(['broken', longestName])
+    for await (const { key } of clientA.list({ prefix: 'broken' })) expect.unreachable(key)
   })
 
-  it('inspect and list show the last run of a schedule, and not its register', async () => {
-    const [a, b] = clients as [OperatorClient, OperatorClient]
-    const task = a.schedule('shown', 200, (run) => run.markDone())
-    await waitPatientlyUntil('a run', async () => (await b.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
+  it('inspect and list show the last run of a schedule, and list hides its internal record', async () => {
+    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const task = clientA.schedule('shown', 200, (run) => run.markDone())
+    await waitPatientlyUntil('a run', async () => (await clientB.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
     await task.stop()
-    // An acquire that was under way at the stop is withdrawn in the background.
-    await waitPatientlyUntil('a free key', async () => (await b.inspect('shown')).holders.length === 0)
+    // An acquire that was in flight during `stop` is withdrawn in the background.
+    await waitPatientlyUntil('a free key', async () => (await clientB.inspect('shown')).holders.length === 0)
+
     const listed = []
-    for await (const info of b.list({ prefix: 'shown' })) listed.push(info)
+    for await (const info of clientB.list({ prefix: 'shown' })) listed.push(info)
+
     expect(listed).toMatchObject([{ key: 'shown', holders: [], schedule: { lastRun: { holder: 'a' } } }])
   })
 
-  it('an error with unusual characters is stored, and a paused schedule serves one request', async () => {
-    const [a, b] = clients as [OperatorClient, OperatorClient]
-    const shown = async () => (await b.inspect('failing')).scheduleDetails
-    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, ...TIMES, onEvent() {} })
-    const failing = leases.schedule('failing', 20, () => Promise.reject(new Error('"€\0\ud800'.repeat(999))))
-    await waitPatientlyUntil('an error', async () => (await shown())?.runs.some(({ error }) => error?.includes('€')))
-    await failing.stop()
-    expect([await b.pause('failing'), await b.runNow('failing')]).toEqual([true, true])
-    const times: Date[] = []
-    const { requestedAt } = (await shown()) ?? {}
-    const task = a.schedule('failing', 20, (run) => times.push(run.scheduledFor))
-    await waitPatientlyUntil('a success', async () => (await shown())?.failuresInARow === 0)
-    await task.stop()
-    expect(times).toEqual([requestedAt])
-  })
-
-  it('an election records its term, and can be forgotten', async () => {
-    const [a, b] = clients as [OperatorClient, OperatorClient]
-    const record = () => firstStore.inspect('app/retired#terms')
-    const task = a.elect('retired', untilAborted)
-    await waitPatientlyUntil('the term', async () => Object((await record())?.meta).terms?.length === 1)
-    await task.stop()
-    await waitPatientlyUntil('its end', async () => Object((await record())?.meta).terms[0].ending === 'stopped')
-    expect(await b.forget('retired')).toBe(true)
-    expect((await record())?.state).not.toBe('held')
-  })
-
-  it('a list of keys is held together, and released together', async () => {
-    const [a, b] = clients as [OperatorClient, OperatorClient]
-    await a.hold(['seat:2', 'seat:1'], { waitMs: WAIT_MS }, async ({ grants }) => {
-      expect(grants.map(({ key }) => key)).toEqual(['app/seat:1', 'app/seat:2'])
-      for (const key of ['seat:1', 'seat:2']) expect((await b.inspect(key)).holders).toMatchObject([{ holder: 'a' }])
+  it('an error with unusual characters is stored, and a paused schedule starts only the requested run', async () => {
+    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const readDetails = async () => (await clientB.inspect('failing')).scheduleDetails
+    await using leases = createLeases({
+      store: firstStore,
+      prefix: 'app/',
+      closeStore: false,
+      ...TIMEOUTS,
+      onEvent() {},
     })
-    expect(await b.hold(['seat:1', 'seat:2'], { waitMs: WAIT_MS }, ({ keys }) => keys)).toEqual(['seat:1', 'seat:2'])
+
+    const failingTask = leases.schedule('failing', 20, () => Promise.reject(new Error(UNUSUAL_CHARACTERS.repeat(999))))
+    await waitPatientlyUntil('an error', async () =>
+      (await readDetails())?.runs.some(({ error }) => error?.includes('€')),
+    )
+    await failingTask.stop()
+
+    expect(await clientB.pause('failing')).toBe(true)
+    expect(await clientB.runNow('failing')).toBe(true)
+    const { requestedAt } = (await readDetails()) ?? {}
+
+    const runTimes: Date[] = []
+    const fixedTask = clientA.schedule('failing', 20, (run) => runTimes.push(run.scheduledFor))
+    await waitPatientlyUntil('a success', async () => (await readDetails())?.failuresInARow === 0)
+    await fixedTask.stop()
+    expect(runTimes).toEqual([requestedAt])
   })
 
-  const errorMs = TIME_ERRORS_MS[name]
-  if (errorMs !== undefined) {
-    it("the store tells its server's time", async () => {
+  it('an election records the start and end of its term, and forget deletes the record', async () => {
+    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const readRecord = () => firstStore.inspect('app/retired#terms')
+
+    const task = clientA.elect('retired', untilAborted)
+    await waitPatientlyUntil('the term', async () => Object((await readRecord())?.meta).terms?.length === 1)
+    await task.stop()
+    await waitPatientlyUntil('its end', async () => Object((await readRecord())?.meta).terms[0].ending === 'stopped')
+
+    expect(await clientB.forget('retired')).toBe(true)
+    expect((await readRecord())?.state).not.toBe('held')
+  })
+
+  it('hold with a list of keys holds all of them during the work, and then releases all of them', async () => {
+    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+
+    await clientA.hold(['seat:2', 'seat:1'], { waitMs: WAIT_MS }, async ({ grants }) => {
+      expect(grants.map(({ key }) => key)).toEqual(['app/seat:1', 'app/seat:2'])
+      for (const key of ['seat:1', 'seat:2'])
+        expect((await clientB.inspect(key)).holders).toMatchObject([{ holder: 'a' }])
+    })
+
+    const keysHeldNext = await clientB.hold(['seat:1', 'seat:2'], { waitMs: WAIT_MS }, ({ keys }) => keys)
+    expect(keysHeldNext).toEqual(['seat:1', 'seat:2'])
+  })
+
+  const toleranceMs = TIME_TOLERANCES_MS[storeName]
+  if (toleranceMs !== undefined) {
+    it("timeMs returns the current time of the store's server", async () => {
       const beforeMs = Date.now()
       const timeMs = await firstStore.timeMs?.('key')
-      expect(timeMs).toBeGreaterThan(beforeMs - errorMs)
-      expect(timeMs).toBeLessThan(Date.now() + errorMs)
+
+      expect(timeMs).toBeGreaterThan(beforeMs - toleranceMs)
+      expect(timeMs).toBeLessThan(Date.now() + toleranceMs)
     })
 
-    it("machines that are two hours off say so, and go on with a job by the store's clock", async () => {
-      const times: number[] = []
+    it("a client whose clock is two hours off reports the skew, and schedules by the store's clock", async () => {
+      const runTimes: number[] = []
       for (const aheadMs of [0, 7_200_000, -7_200_000]) {
-        const skews: number[] = []
+        const reportedSkewsMs: number[] = []
         await using leases = createLeases({
           store: firstStore,
           closeStore: false,
-          ...TIMES,
+          ...TIMEOUTS,
           clock: createSkewedClock(systemClock, { aheadMs }),
-          onEvent: (event) => void (event.type === 'clock-skew' && skews.push(event.skewMs)),
+          onEvent: (event) => void (event.type === 'clock-skew' && reportedSkewsMs.push(event.skewMs)),
         })
-        const before = times.length
-        const task = leases.schedule('skewed', 200, (run) => times.push(run.scheduledFor.getTime()))
-        await waitPatientlyUntil('a run', () => times.length > before)
+
+        const runsBefore = runTimes.length
+        const task = leases.schedule('skewed', 200, (run) => runTimes.push(run.scheduledFor.getTime()))
+        await waitPatientlyUntil('a run', () => runTimes.length > runsBefore)
         await task.stop()
-        expect(skews[0] ?? 0).toBeCloseTo(aheadMs, -5)
-        expect(times.at(-1)).toBeCloseTo(Date.now(), -6)
+
+        expect(reportedSkewsMs[0] ?? 0).toBeCloseTo(aheadMs, -5) // within 50 s
+        expect(runTimes.at(-1)).toBeCloseTo(Date.now(), -6) // within 500 s
       }
-      expect(times).toEqual([...new Set(times)].sort())
+
+      expect(runTimes).toEqual([...new Set(runTimes)].sort())
     })
   }
 
+  /** A holder learns of a revoke at its next renewal. */
   const RENEW_OFTEN = { renewEveryMs: 200 }
 
   it('a revoked holder keeps the key until it has finished', async () => {
-    const [a, b] = clients as [OperatorClient, OperatorClient]
-    const token = await a.hold('revoked', RENEW_OFTEN, async (lease) => {
-      expect(await b.revoke('revoked')).toMatchObject([{ holder: 'a' }])
+    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+
+    const revokedToken = await clientA.hold('revoked', RENEW_OFTEN, async (lease) => {
+      expect(await clientB.revoke('revoked')).toMatchObject([{ holder: 'a' }])
       await waitPatientlyUntil('the abort', () => lease.signal.aborted)
-      expect([lease.signal.reason.reason, lease.held]).toEqual(['revoked', true])
-      expect(await b.inspect('revoked')).toMatchObject({ holders: [{ holder: 'a' }], stopping: true })
-      expect(await b.tryAcquire('revoked')).toBe(null)
+
+      expect(lease.signal.reason.reason).toBe('revoked')
+      expect(lease.held).toBe(true)
+      expect(await clientB.inspect('revoked')).toMatchObject({ holders: [{ holder: 'a' }], stopping: true })
+      expect(await clientB.tryAcquire('revoked')).toBe(null)
       return lease.token
     })
-    expect(await b.hold('revoked', { waitMs: WAIT_MS }, (lease) => lease.token)).toBeGreaterThan(token)
+
+    expect(await clientB.hold('revoked', { waitMs: WAIT_MS }, (lease) => lease.token)).toBeGreaterThan(revokedToken)
   })
 
   it('a holder that is revoked by force loses its lease', async () => {
-    const [a, b] = clients as [OperatorClient, OperatorClient]
-    const lease = await a.acquire('forced', RENEW_OFTEN)
-    await b.revoke('forced', { force: true })
+    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const lease = await clientA.acquire('forced', RENEW_OFTEN)
+
+    await clientB.revoke('forced', { force: true })
     await waitPatientlyUntil('the abort', () => lease.signal.aborted)
+
     expect(lease.held).toBe(false)
-    expect(await b.inspect('forced')).toMatchObject({ holders: [], stopping: false })
+    expect(await clientB.inspect('forced')).toMatchObject({ holders: [], stopping: false })
   })
 
   it('the web UI shows a leader with its standby, a schedule, and how a term ended', async () => {
-    const [a, b, c] = clients as [OperatorClient, OperatorClient, OperatorClient]
-    const ui = createUi({ leases: c })
-    const leader = a.elect('shown/leader', untilAborted)
+    const [clientA, clientB, clientC] = clients as [OperatorClient, OperatorClient, OperatorClient]
+    const ui = createUi({ leases: clientC })
+    const leader = clientA.elect('shown/leader', untilAborted)
     await waitPatientlyUntil('a leader', () => leader.lease)
-    const others = [b.elect('shown/leader', untilAborted), b.schedule('shown/job', 3_600_000, () => {})]
-    const standbys = ['nats', 'kubernetes', 'quorum'].includes(name) ? undefined : 1
-    // The page pauses for many times the duration of a slow listing, so its first listings must find the schedule.
-    await waitPatientlyUntil('the schedule', async () => (await c.inspect('shown/job')).schedule)
+    const standby = clientB.elect('shown/leader', untilAborted)
+    const schedule = clientB.schedule('shown/job', 3_600_000, () => {})
+
+    // These stores have no wait queue, so they cannot count standbys.
+    const standbyCount = ['nats', 'kubernetes', 'quorum'].includes(storeName) ? undefined : 1
+    // After a slow listing, the web UI pauses for many times its duration. So the first listing must find the schedule.
+    await waitPatientlyUntil('the schedule', async () => (await clientC.inspect('shown/job')).schedule)
     const rows = await waitPatientlyUntil('both rows', async () => {
       const { rows } = await fetchListView(ui, { search: 'shown/' })
-      return rows[0]?.waiting?.count === standbys && rows[1]?.schedule && rows
+      return rows[0]?.waiting?.count === standbyCount && rows[1]?.schedule && rows
     })
     expect(rows).toMatchObject([{ kind: 'leader', holders: [{ holder: 'a' }] }, { kind: 'schedule' }])
+
     await leader.stop()
-    const terms = async () => (await fetchKeyView(ui, 'shown/leader')).row.terms
-    await waitPatientlyUntil('the next term', async () => (await terms()).length === 2)
-    expect(await terms()).toMatchObject([{ holder: 'a', end: { how: 'released' } }, { holder: 'b' }])
-    await Promise.all(others.map(stop))
+    const fetchTerms = async () => (await fetchKeyView(ui, 'shown/leader')).row.terms
+    await waitPatientlyUntil('the next term', async () => (await fetchTerms()).length === 2)
+    expect(await fetchTerms()).toMatchObject([{ holder: 'a', end: { how: 'released' } }, { holder: 'b' }])
+
+    await Promise.all([standby, schedule].map(stop))
   })
 
-  const share = () => clients.map((leases) => leases.partition('orders', { count: 12, settleMs: 0 }))
-  if (!WITH_LIMIT.includes(name)) it('partitions are refused', () => expect(share).toThrow('must support limit'))
-  else
-    it('partitions are shared evenly, and move when a process stops', async () => {
-      const all = share()
-      const shares = () => all.map(({ owned }) => owned.length).join()
-      await waitPatientlyUntil('even shares', () => shares() === '4,4,4')
-      await all[0]?.stop()
-      await waitPatientlyUntil('the move', () => shares() === '0,6,6')
-      expect(new Set(all.flatMap(({ owned }) => owned)).size).toBe(12)
+  const startPartitions = () => clients.map((leases) => leases.partition('orders', { count: 12, settleMs: 0 }))
+  if (!STORES_WITH_LIMIT.includes(storeName)) {
+    it('partition throws, because the store does not support limit', () => {
+      expect(startPartitions).toThrow('must support limit')
     })
+  } else {
+    it('partitions are shared evenly, and move when a client stops', async () => {
+      const members = startPartitions()
+      const ownedCounts = () => members.map(({ owned }) => owned.length).join()
+      await waitPatientlyUntil('even shares', () => ownedCounts() === '4,4,4')
 
-  // Pruning takes the records of the other tests too, so this one runs after them. etcd prunes a key only once the
+      await members[0]?.stop()
+      await waitPatientlyUntil('the move', () => ownedCounts() === '0,6,6')
+
+      expect(new Set(members.flatMap(({ owned }) => owned)).size).toBe(12)
+    })
+  }
+
+  // Pruning also deletes the records of the other tests, so this test runs after them. etcd prunes a key only once the
   // marker of its release has expired, and the other two stores have no `prune`.
-  if (!['etcd', 'kubernetes', 'quorum'].includes(name))
-    it('the record of a forgotten task can be pruned', { concurrent: false }, async () => {
+  if (!['etcd', 'kubernetes', 'quorum'].includes(storeName))
+    it("after forget, prune deletes a task's record from the store", { concurrent: false }, async () => {
       const key = 'app/old#plan'
-      await firstStore.acquire({
-        key,
-        claim: 'old',
-        holder: 'old',
-        ttlMs: 10 * 365 * 86_400_000,
-        meta: encodePlan([1]),
-      })
+      await firstStore.acquire({ key, claim: 'old', holder: 'old', ttlMs: RECORD_TTL_MS, meta: encodePlan([1]) })
+
       expect(await clients[0]?.forget('old')).toBe(true)
+
       await waitPatientlyUntil('the record is gone', async () => {
         await Object(firstStore).prune({ olderThanMs: 0 })
         return (await firstStore.inspect(key)) === null

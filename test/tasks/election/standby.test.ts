@@ -1,4 +1,6 @@
-// What waiting costs on a store that polls a server, as MySQL and MongoDB do, in virtual time.
+// Some stores, such as MySQL and MongoDB, poll the server to find out when a key becomes free. A standby (a candidate
+// that is not the leader) may wait for months, so it is left out of those polls, and only retries its acquire once a
+// second. The tests count the requests of a standby in virtual time.
 import { expect, it } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
@@ -6,64 +8,74 @@ import { PolledWatches } from '../../../src/stores/shared/watches/polled-watches
 import { VirtualClock } from '../../../src/testing/index.js'
 import { untilAborted } from '../cluster.js'
 
-const INTERVAL_MS = 20
+const POLL_INTERVAL_MS = 20
 
+/** Starts a leader and a standby. Only the standby's client uses the polling store, whose requests are counted. */
 async function setUp() {
   const clock = new VirtualClock()
   const memory = memoryStore({ clock })
-  const sent = { polls: 0, acquires: 0 }
+  const requestCounts = { polls: 0, acquires: 0 }
   const watches = new PolledWatches({
     clock,
-    intervalMs: INTERVAL_MS,
+    intervalMs: POLL_INTERVAL_MS,
     skipsStandbys: true,
     poll(watched) {
-      sent.polls++
+      requestCounts.polls++
       return Promise.all(watched.map(async ({ key }) => (await memory.inspect(key))?.state !== 'held'))
     },
   })
-  const store: LeaseStore = {
+  const pollingStore: LeaseStore = {
     ...memory,
     acquire(request, call) {
-      sent.acquires++
+      requestCounts.acquires++
       return memory.acquire(request, call)
     },
     watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
   }
-  const [first, second] = [createLeases({ store: memory, clock }), createLeases({ store, clock })]
-  const leader = first.elect('mailer', untilAborted)
+
+  const leaderClient = createLeases({ store: memory, clock })
+  const standbyClient = createLeases({ store: pollingStore, clock })
+  const leader = leaderClient.elect('mailer', untilAborted)
   await clock.advance(100)
-  const standby = second.elect('mailer', untilAborted)
+  const standby = standbyClient.elect('mailer', untilAborted)
   await clock.advance(5_000)
-  async function sentInAMinute() {
-    Object.assign(sent, { polls: 0, acquires: 0 })
+
+  async function countRequestsForAMinute() {
+    Object.assign(requestCounts, { polls: 0, acquires: 0 })
     await clock.advance(60_000)
-    return sent
+    return requestCounts
   }
-  return { clock, first, second, leader, standby, sentInAMinute }
+  return { clock, leaderClient, standbyClient, leader, standby, countRequestsForAMinute }
 }
 
-it('an idle standby sends one acquire a second, and no poll', async () => {
-  const { sentInAMinute } = await setUp()
-  expect(await sentInAMinute()).toEqual({ polls: 0, acquires: 60 })
+it('an idle standby sends one acquire a second, and no polls', async () => {
+  const { countRequestsForAMinute } = await setUp()
+
+  expect(await countRequestsForAMinute()).toEqual({ polls: 0, acquires: 60 })
 })
 
-it.each([0, 250, 500, 750])('a standby takes over within a second of a release after %i ms', async (ms) => {
+// The delays place the release at different points between two acquires of the standby.
+it.each([0, 250, 500, 750])('a standby takes over within a second if the leader stops after %i ms', async (delayMs) => {
   const { clock, leader, standby } = await setUp()
-  await clock.advance(ms)
+  await clock.advance(delayMs)
+
   void leader.stop()
   await clock.advance(1_000)
+
   expect(standby.lease?.held).toBe(true)
 })
 
-it('beside a standby, a waiter gets its key within one interval however long it has waited, and polls then end', async () => {
-  const { clock, first, second, sentInAMinute } = await setUp()
-  const lease = await first.acquire('report')
+it("a standby's client gets a long-held lock within a poll interval of its release, then stops polling", async () => {
+  const { clock, leaderClient, standbyClient, countRequestsForAMinute } = await setUp()
+  const lease = await leaderClient.acquire('report')
   let hasRun = false
-  void second.hold('report', { waitMs: 600_000 }, () => (hasRun = true))
-  await clock.advance(60_333)
+  void standbyClient.hold('report', { waitMs: 600_000 }, () => (hasRun = true))
+  await clock.advance(60_333) // ends between two of the waiter's own retries, so only a poll can wake it in time
+
   await lease.release()
-  await clock.advance(INTERVAL_MS)
+  await clock.advance(POLL_INTERVAL_MS)
   expect(hasRun).toBe(true)
+
   await clock.advance(5_000)
-  expect(await sentInAMinute()).toEqual({ polls: 0, acquires: 60 })
+  expect(await countRequestsForAMinute()).toEqual({ polls: 0, acquires: 60 })
 })

@@ -1,4 +1,5 @@
-// A cluster with a client for an operator, which reads a health snapshot as a newly opened web UI does.
+// A simulated cluster with an extra client, `observer`, that acts as an operator. Each of its health checks uses a new
+// reader, like a web UI that has just been opened.
 import type { ClientContext } from '../../../src/client/context.js'
 import { sleep } from '../../../src/core/sleep.js'
 import type { OperatorClient } from '../../../src/index.js'
@@ -7,20 +8,25 @@ import { detectProblems } from '../../../src/tasks/health/problems.js'
 import type { TaskStatus } from '../../../src/tasks/health/status.js'
 import { Cluster, MIDNIGHT, type Node } from '../cluster.js'
 
-export const [SECOND, MINUTE, HOUR, DAY] = [1_000, 60_000, 3_600_000, 86_400_000]
+export const SECOND = 1_000
+export const MINUTE = 60_000
+export const HOUR = 3_600_000
+export const DAY = 86_400_000
 
 export const getClientContext = ({ leases }: Pick<Node, 'leases'>): ClientContext => Object(leases).internals.context
 
+/** Sleeps on the clock of a simulated process. */
 export const sleepOn = ({ process }: Node, ms: number): Promise<void> => sleep(process.clock, ms)
 
 export class ObservedCluster extends Cluster {
   readonly observer = this.start({ holder: 'operator' })
 
-  /** Lets time pass until `ms` after midnight. */
+  /** Advances time to `ms` after midnight. */
   advanceTo(ms: number): Promise<void> {
     return this.advance(ms - this.time.nowMs)
   }
 
+  /** Runs an operator's command, and advances time until it has finished. */
   operate(action: 'runNow' | 'pause' | 'resume' | 'forget', name = 'job'): Promise<boolean> {
     return this.advanceUntilSettled((this.observer.leases as OperatorClient)[action](name))
   }
@@ -37,12 +43,15 @@ export class ObservedCluster extends Cluster {
     return detectProblems(await this.readHealth()).map(({ name, detail }) => `${name}: ${detail}`)
   }
 
-  /** The names of the problems at each of the reads during `ms`. A read without a problem gives an empty string. */
+  /**
+   * Reads the problems every `everyMs` for `ms`, and returns the distinct results. A result is the comma-separated
+   * names of the problems, so `['']` means that no read found a problem.
+   */
   async watchProblems(ms: number, everyMs = 2 * SECOND): Promise<string[]> {
-    const seen = new Set<string>()
+    const results = new Set<string>()
     for (const untilMs = this.time.nowMs + ms; this.time.nowMs < untilMs; await this.advance(everyMs))
-      seen.add((await this.readProblems()).map((problem) => problem.split(':')[0]).join())
-    return [...seen]
+      results.add((await this.readProblems()).map((problem) => problem.split(':')[0]).join())
+    return [...results]
   }
 
   async listKeys(): Promise<string[]> {

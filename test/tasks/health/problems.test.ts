@@ -1,310 +1,396 @@
-// Incidents in virtual time: what the tasks record, and which problems a new reader finds in those records.
+// Simulates incidents in virtual time, and checks what the tasks record and which problems a health check finds in
+// those records. Time starts at midnight. `watchProblems` returns `['']` if none of its checks has found a problem.
 import { beforeEach, describe, expect, it } from 'vitest'
 import { type Lease, StoreError } from '../../../src/index.js'
 import { HealthReader } from '../../../src/tasks/health/health-reader.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
 import { DAY, getClientContext, HOUR, MINUTE, ObservedCluster, SECOND, sleepOn } from './observed-cluster.js'
 
-let world: ObservedCluster
+const DAILY_AT_00_01 = '1 0 * * *'
+
+let cluster: ObservedCluster
 beforeEach(() => {
-  world = new ObservedCluster()
+  cluster = new ObservedCluster()
 })
 
-const fails = (message: string) => () => Promise.reject(new TypeError(message))
-const close = (node: Node) => world.advanceUntilSettled(node.leases.close())
+const failingWork = (message: string) => () => Promise.reject(new TypeError(message))
+const shutDown = (node: Node) => cluster.advanceUntilSettled(node.leases.close())
 
 describe('a schedule', () => {
-  it('keeps its pattern, its last ten runs and its last success, and is failed until a run succeeds', async () => {
-    const node = world.start({ holder: 'a' })
-    let runs = 0
+  it('a failing schedule keeps its pattern and history, and shows "Run failed" until a run succeeds', async () => {
+    const node = cluster.start({ holder: 'a' })
+    let runCount = 0
+    // Runs 2 to 13 fail. Run n starts at minute n, and takes 20 s.
     node.leases.schedule('job', { cron: '* * * * *', timezone: 'Asia/Tokyo' }, async () => {
       await sleepOn(node, 20 * SECOND)
-      if (++runs > 1 && runs < 14) throw new TypeError(`no table ${runs}\n  at secret.js`)
+      if (++runCount > 1 && runCount < 14) throw new TypeError(`no table ${runCount}\n  at secret.js`)
     })
-    await world.advanceTo(2.5 * MINUTE)
-    expect(await world.watchProblems(11.4 * MINUTE, 7 * SECOND)).toEqual(['Run failed'])
-    expect(await world.readProblems()).toEqual([
+
+    // The checks fall both during and between runs, and end just before run 14.
+    await cluster.advanceTo(2.5 * MINUTE)
+    expect(await cluster.watchProblems(11.4 * MINUTE, 7 * SECOND)).toEqual(['Run failed'])
+    expect(await cluster.readProblems()).toEqual([
       'Run failed: 12 runs in a row have failed. The last failed on a: TypeError: no table 13',
     ])
-    const facts = await world.readTaskStatus('schedule')
-    expect(facts).toMatchObject({ pattern: '* * * * *', timezone: 'Asia/Tokyo', failuresInARow: 12 })
-    expect(facts.lastSuccessMs).toBeCloseTo(MIDNIGHT + 80 * SECOND, -3)
-    expect(facts.runs).toHaveLength(10)
-    await world.advanceTo(14.95 * MINUTE)
-    expect(await world.readProblems()).toEqual([])
-    expect((await world.readTaskStatus('schedule')).runs.slice(0, 2)).toMatchObject([
+
+    const status = await cluster.readTaskStatus('schedule')
+    expect(status).toMatchObject({ pattern: '* * * * *', timezone: 'Asia/Tokyo', failuresInARow: 12 })
+    expect(status.lastSuccessMs).toBeCloseTo(MIDNIGHT + 80 * SECOND, -3) // the end of run 1
+    expect(status.runs).toHaveLength(10)
+
+    await cluster.advanceTo(14.95 * MINUTE)
+    expect(await cluster.readProblems()).toEqual([])
+    expect((await cluster.readTaskStatus('schedule')).runs.slice(0, 2)).toMatchObject([
       { outcome: 'ok', scheduledMs: MIDNIGHT + 14 * MINUTE, durationMs: 20 * SECOND, holder: 'a', error: undefined },
       { outcome: 'failed', error: 'TypeError: no table 13' },
     ])
   })
 
-  it('is missed while a run hangs or no process is up, and failed after a crash', async () => {
-    const node = world.start({ holder: 'a' })
+  it('a hung run shows "Run missed", and a crash of its only process adds "Run failed"', async () => {
+    const node = cluster.start({ holder: 'a' })
     node.leases.schedule('job', MINUTE, () => new Promise(() => {}))
-    await world.advanceTo(3.5 * MINUTE)
-    expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run missed: .* still in progress on a\.$/)])
+
+    await cluster.advanceTo(3.5 * MINUTE)
+    expect(await cluster.readProblems()).toEqual([expect.stringMatching(/^Run missed: .* still in progress on a\.$/)])
+
     node.process.crash()
-    await world.advance(MINUTE)
-    expect(await world.readProblems()).toEqual([
+    await cluster.advance(MINUTE)
+    expect(await cluster.readProblems()).toEqual([
       expect.stringMatching(/^Run failed: The last run was interrupted on a: its process died/),
       expect.stringMatching(/^Run missed: .* no process has started it\.$/),
     ])
   })
 
-  it('whose run a shutdown cuts off is a problem only if no other run follows', async () => {
-    const node = world.start()
+  it('a run that a shutdown interrupted shows "Run failed" only after five minutes without another run', async () => {
+    const node = cluster.start()
     node.leases.schedule('job', HOUR, untilAborted)
-    await world.advanceTo(HOUR + SECOND)
-    await close(node)
-    expect(await world.watchProblems(4 * MINUTE, 30 * SECOND)).toEqual([''])
-    await world.advance(2 * MINUTE)
-    expect(await world.readProblems()).toEqual([expect.stringMatching(/^Run failed: .* interrupted by a shutdown/)])
+    await cluster.advanceTo(HOUR + SECOND)
+
+    await shutDown(node)
+    expect(await cluster.watchProblems(4 * MINUTE, 30 * SECOND)).toEqual([''])
+
+    await cluster.advance(2 * MINUTE)
+    expect(await cluster.readProblems()).toEqual([expect.stringMatching(/^Run failed: .* interrupted by a shutdown/)])
   })
 
-  it('whose run a shutdown has cut off is no problem after a manual run has succeeded', async () => {
-    const node = world.start()
-    node.leases.schedule('job', '1 0 * * *', untilAborted)
-    await world.advanceTo(MINUTE + SECOND)
-    await close(node)
-    await world.advance(6 * MINUTE)
-    expect(await world.readProblems()).toEqual([expect.stringContaining('interrupted by a shutdown')])
-    await world.operate('runNow')
-    world.start().leases.schedule('job', '1 0 * * *', () => {})
-    await world.advance(SECOND)
-    expect(await world.readProblems()).toEqual([])
+  it('a successful manual run clears the problem of a run that a shutdown interrupted', async () => {
+    const node = cluster.start()
+    node.leases.schedule('job', DAILY_AT_00_01, untilAborted)
+    await cluster.advanceTo(MINUTE + SECOND)
+    await shutDown(node)
+    await cluster.advance(6 * MINUTE)
+    expect(await cluster.readProblems()).toEqual([expect.stringContaining('interrupted by a shutdown')])
+
+    await cluster.operate('runNow')
+    cluster.start().leases.schedule('job', DAILY_AT_00_01, () => {})
+    await cluster.advance(SECOND)
+
+    expect(await cluster.readProblems()).toEqual([])
   })
 
-  it('whose run is restarted by ten shutdowns is failed until the run finishes', async () => {
-    const start = (): Node => {
-      const node = world.start()
+  it('a run that shutdowns keep interrupting shows "Run failed" from its tenth start until it finishes', async () => {
+    const startWorker = (): Node => {
+      const node = cluster.start()
       const work = (run: Lease) => Promise.race([sleepOn(node, 10 * MINUTE), untilAborted(run)])
-      node.leases.schedule('job', '1 0 * * *', { restartInterrupted: true }, work)
+      node.leases.schedule('job', DAILY_AT_00_01, { restartInterrupted: true }, work)
       return node
     }
+
     for (let starts = 1; starts < 10; starts++) {
-      const node = start()
-      await world.advance(2 * MINUTE)
-      expect(await world.readProblems()).toEqual([])
-      await close(node)
+      const node = startWorker()
+      await cluster.advance(2 * MINUTE)
+      expect(await cluster.readProblems()).toEqual([])
+      await shutDown(node)
     }
-    start()
-    await world.advance(MINUTE)
-    expect(await world.readProblems()).toEqual([
+
+    startWorker()
+    await cluster.advance(MINUTE)
+    expect(await cluster.readProblems()).toEqual([
       expect.stringMatching(/^Run failed: None of the last 10 runs has finished/),
     ])
-    await world.advance(10 * MINUTE)
-    expect(await world.readProblems()).toEqual([])
+
+    await cluster.advance(10 * MINUTE)
+    expect(await cluster.readProblems()).toEqual([])
   })
 
-  it.each([false, true])('is missed when a request has waited an hour for a worker (paused: %s)', async (isPaused) => {
-    const node = world.start()
-    node.leases.schedule('job', DAY, () => {})
-    await world.advance(SECOND)
-    await close(node)
-    if (isPaused) await world.operate('pause')
-    await world.operate('runNow')
-    await world.advance(59 * MINUTE)
-    expect(await world.readProblems()).toEqual([])
-    await world.advance(2 * MINUTE)
-    expect(await world.readProblems()).toEqual(['Run missed: A requested run has waited 61 min for a worker.'])
-    world.start().leases.schedule('job', DAY, () => {})
-    await world.advance(SECOND)
-    expect(await world.readProblems()).toEqual([])
-  })
+  it.each([false, true])(
+    'a manual run that has waited an hour for a worker shows "Run missed" (paused: %s)',
+    async (isPaused) => {
+      const node = cluster.start()
+      node.leases.schedule('job', DAY, () => {})
+      await cluster.advance(SECOND)
+      await shutDown(node)
+      if (isPaused) await cluster.operate('pause')
 
-  it('is not missed while a request waits behind a long run, or for a moment after it', async () => {
-    const node = world.start()
-    node.leases.schedule('job', '1 0 * * *', { ttlMs: HOUR }, untilAborted)
-    await world.advance(2 * MINUTE)
-    await world.operate('runNow')
-    await world.advance(1.1 * HOUR)
-    expect(await world.readTaskStatus('schedule')).toMatchObject({
+      await cluster.operate('runNow')
+      await cluster.advance(59 * MINUTE)
+      expect(await cluster.readProblems()).toEqual([])
+      await cluster.advance(2 * MINUTE)
+      expect(await cluster.readProblems()).toEqual(['Run missed: A requested run has waited 61 min for a worker.'])
+
+      cluster.start().leases.schedule('job', DAY, () => {})
+      await cluster.advance(SECOND)
+      expect(await cluster.readProblems()).toEqual([])
+    },
+  )
+
+  it('a manual run that waits over an hour behind a long run is no problem, even just after that run', async () => {
+    const node = cluster.start()
+    node.leases.schedule('job', DAILY_AT_00_01, { ttlMs: HOUR }, untilAborted)
+    await cluster.advance(2 * MINUTE)
+
+    await cluster.operate('runNow')
+    await cluster.advance(1.1 * HOUR)
+    expect(await cluster.readTaskStatus('schedule')).toMatchObject({
       requestedMs: expect.any(Number),
       runs: [{ outcome: 'running' }],
     })
-    expect(await world.readProblems()).toEqual([])
-    await close(node)
-    expect(await world.readProblems()).toEqual([])
+    expect(await cluster.readProblems()).toEqual([])
+
+    await shutDown(node)
+    expect(await cluster.readProblems()).toEqual([])
   })
 })
 
 describe('an election', () => {
-  it('whose function throws everywhere has no leader at every read, until a leader lasts', async () => {
+  it('if the work throws in every process, every check shows "No leader" until a leader keeps running', async () => {
     let isBroken = true
-    const work = (lease: Lease) => (isBroken ? fails('no mail server')() : untilAborted(lease))
-    for (const holder of ['a', 'b', 'c']) world.start({ holder }).leases.elect('mailer', work)
-    await world.advance(2 * MINUTE)
-    expect(await world.watchProblems(2 * MINUTE)).toEqual(['No leader'])
-    expect(await world.readProblems()).toEqual([
+    const work = (lease: Lease) => (isBroken ? failingWork('no mail server')() : untilAborted(lease))
+    for (const holder of ['a', 'b', 'c']) cluster.start({ holder }).leases.elect('mailer', work)
+
+    await cluster.advance(2 * MINUTE)
+    expect(await cluster.watchProblems(2 * MINUTE)).toEqual(['No leader'])
+    expect(await cluster.readProblems()).toEqual([
       expect.stringMatching(
         /^No leader: No leader for 4 min\. The last leader, \w, failed: TypeError: no mail server$/,
       ),
     ])
+
+    // The candidates back off for up to a minute, and a new leader counts as working after 10 s.
     isBroken = false
-    await world.advance(80 * SECOND)
-    expect((await world.readTaskStatus('leader')).vacancy).toBeUndefined()
+    await cluster.advance(80 * SECOND)
+    expect((await cluster.readTaskStatus('leader')).vacancy).toBeUndefined()
   })
 
-  it('whose leaders are killed again and again keeps changing', async () => {
-    for (let kill = 0; kill < 7; kill++) {
-      const node = world.start()
+  it('six leaders that crash one after another show "Leader keeps changing"', async () => {
+    for (let term = 0; term < 7; term++) {
+      const node = cluster.start()
       const task = node.leases.elect('mailer', untilAborted)
-      await world.advanceUntil(() => task.lease)
-      await world.advance(20 * SECOND)
-      if (kill < 6) node.process.crash()
+      await cluster.advanceUntil(() => task.lease)
+      await cluster.advance(20 * SECOND)
+      if (term < 6) node.process.crash()
     }
-    expect(await world.readProblems()).toEqual([
+
+    expect(await cluster.readProblems()).toEqual([
       expect.stringMatching(/^Leader keeps changing: .* stopped renewing\.$/),
     ])
   })
 
-  it('records how each term ended', async () => {
-    const node = world.start()
-    const works = [() => sleepOn(node, 2 * SECOND), fails('broken'), untilAborted, untilAborted, untilAborted]
-    const task = node.leases.elect('mailer', (lease) => (works.shift() ?? untilAborted)(lease))
-    await world.advanceUntil(() => works.length === 2)
-    await world.advanceUntilSettled(world.observer.leases.revoke('mailer'))
-    await world.advanceUntil(() => works.length === 1)
+  it('an election records how each term ended, newest first', async () => {
+    const node = cluster.start()
+    // The first term returns by itself, and the second fails.
+    const upcomingTerms = [
+      () => sleepOn(node, 2 * SECOND),
+      failingWork('broken'),
+      untilAborted,
+      untilAborted,
+      untilAborted,
+    ]
+    const task = node.leases.elect('mailer', (lease) => (upcomingTerms.shift() ?? untilAborted)(lease))
+
+    // The third is revoked.
+    await cluster.advanceUntil(() => upcomingTerms.length === 2)
+    await cluster.advanceUntilSettled(cluster.observer.leases.revoke('mailer'))
+
+    // The fourth cannot renew its lease.
+    await cluster.advanceUntil(() => upcomingTerms.length === 1)
     node.network.always('renew', { dropBefore: 'error' })
-    await world.advanceUntil(() => works.length === 0)
-    await world.advanceUntilSettled(task.stop())
+
+    // The fifth is stopped. A process may exit right after `stop`, so the record must be written by then.
+    await cluster.advanceUntil(() => upcomingTerms.length === 0)
+    await cluster.advanceUntilSettled(task.stop())
     node.process.crash()
-    const { terms } = await world.readTaskStatus('leader')
+
+    const { terms } = await cluster.readTaskStatus('leader')
     expect(terms.map(({ ending }) => ending)).toEqual(['stopped', 'lost', 'revoked', 'failed', 'returned'])
   })
 
-  it('renews its record while a candidate lives, and loses it after a week without one', async () => {
-    const node = world.start()
+  it("an election's record is renewed while a candidate runs, and expires after a week without one", async () => {
+    const node = cluster.start()
     node.leases.elect('mailer', { ttlMs: 10 * DAY }, untilAborted)
-    await world.advance(7.5 * HOUR)
-    expect((await world.store.inspect('mailer#terms'))?.remainingMs).toBeGreaterThan(6.9 * DAY)
-    await close(node)
-    await world.advance(6.9 * DAY)
-    expect(await world.readProblems()).toEqual([
+
+    // A candidate checks the record hourly, and rewrites it once it is six hours old.
+    await cluster.advance(7.5 * HOUR)
+    expect((await cluster.store.inspect('mailer#terms'))?.remainingMs).toBeGreaterThan(6.9 * DAY)
+
+    await shutDown(node)
+    await cluster.advance(6.9 * DAY)
+    expect(await cluster.readProblems()).toEqual([
       expect.stringMatching(/^No leader: No leader for 6 days.* was stopped\.$/),
     ])
-    await world.advance(0.2 * DAY)
-    expect(await world.listKeys()).toEqual([])
+
+    await cluster.advance(0.2 * DAY)
+    expect(await cluster.listKeys()).toEqual([])
   })
 
-  it('leads and closes in time while every request for its record hangs', async () => {
+  it('if every request for its record hangs, a candidate still leads immediately, and closes in a second', async () => {
     const faults = ({ request }: { request: unknown }) => ({ dropBefore: Object(request).key === 'mailer#terms' })
-    const node = world.start({ faults })
+    const node = cluster.start({ faults })
+
     const task = node.leases.elect('mailer', untilAborted)
-    expect(await world.advanceUntil(() => task.lease)).toBe(0)
-    const closedMs = world.time.nowMs
-    await close(node)
-    expect(world.time.nowMs - closedMs).toBeCloseTo(SECOND, -1)
-    expect(world.events('work-failed')).toEqual([])
+    expect(await cluster.advanceUntil(() => task.lease)).toBe(0)
+
+    const closeStartMs = cluster.time.nowMs
+    await shutDown(node)
+    expect(cluster.time.nowMs - closeStartMs).toBeCloseTo(SECOND, -1)
+    expect(cluster.events('work-failed')).toEqual([])
   })
 
-  it("leaves an application's lock of the record's key alone, and works with the longest name", async () => {
-    const { leases } = world.start()
-    const lock = await world.advanceUntilSettled(leases.acquire('mailer#terms'))
-    const tasks = ['mailer', 'x'.repeat(world.store.capabilities.keyBytesMax)].map((name) =>
-      leases.elect(name, untilAborted),
-    )
-    await world.advance(2 * MINUTE)
-    expect([lock.held, ...tasks.map(({ lease }) => lease?.held)]).toEqual([true, true, true])
+  it("an election works if the application has locked its record's key, or if that key would be too long", async () => {
+    const { leases } = cluster.start()
+    const applicationLock = await cluster.advanceUntilSettled(leases.acquire('mailer#terms'))
+
+    const mailerElection = leases.elect('mailer', untilAborted)
+    const longestNameElection = leases.elect('x'.repeat(cluster.store.capabilities.keyBytesMax), untilAborted)
+    await cluster.advance(2 * MINUTE)
+
+    expect(applicationLock.held).toBe(true)
+    expect(mailerElection.lease?.held).toBe(true)
+    expect(longestNameElection.lease?.held).toBe(true)
   })
 })
 
 describe('partitions', () => {
-  it.each([0, 15 * SECOND])('have no owner at every read if one fails after %i ms everywhere', async (afterMs) => {
-    let isBroken = true
-    for (const node of [world.start(), world.start()]) {
-      node.leases.partition('events', { count: 4 }, async (lease) => {
-        if (lease.partition !== 3 || !isBroken) return untilAborted(lease)
-        await sleepOn(node, afterMs)
-        throw new Error('bad message')
-      })
-    }
-    await world.advance(2 * MINUTE)
-    expect(await world.watchProblems(2 * MINUTE, 5 * SECOND)).toEqual(['No owner'])
-    expect(await world.readProblems()).toEqual([
-      expect.stringMatching(/^No owner: No owner for \d min: 1 of 4 partitions\. Partition 3 .*: Error: bad message$/),
-    ])
-    isBroken = false
-    await world.advance(2 * MINUTE)
-    expect(await world.readProblems()).toEqual([])
-  })
+  it.each([0, 15 * SECOND])(
+    'if the work of one partition throws after %i ms in every process, every check shows "No owner"',
+    async (failAfterMs) => {
+      let isBroken = true
+      for (const node of [cluster.start(), cluster.start()]) {
+        node.leases.partition('events', { count: 4 }, async (lease) => {
+          if (lease.partition !== 3 || !isBroken) return untilAborted(lease)
+          await sleepOn(node, failAfterMs)
+          throw new Error('bad message')
+        })
+      }
+
+      await cluster.advance(2 * MINUTE)
+      expect(await cluster.watchProblems(2 * MINUTE, 5 * SECOND)).toEqual(['No owner'])
+      expect(await cluster.readProblems()).toEqual([
+        expect.stringMatching(
+          /^No owner: No owner for \d min: 1 of 4 partitions\. Partition 3 .*: Error: bad message$/,
+        ),
+      ])
+
+      isBroken = false
+      await cluster.advance(2 * MINUTE)
+      expect(await cluster.readProblems()).toEqual([])
+    },
+  )
 })
 
-it('a deploy of seven processes is no problem, but their absence is', async () => {
-  const start = (): Node => {
-    const node = world.start()
+it('a rolling deploy of seven processes shows no problem, but stopping them all does after a minute', async () => {
+  const startWorker = (): Node => {
+    const node = cluster.start()
     node.leases.elect('mailer', untilAborted)
     node.leases.partition('events', { count: 4 })
     node.leases.schedule('job', 10 * SECOND, (run) => Promise.race([sleepOn(node, 6 * SECOND), untilAborted(run)]))
     return node
   }
-  const nodes = Array.from({ length: 7 }, start)
-  await world.advance(70 * SECOND)
+  const nodes = Array.from({ length: 7 }, startWorker)
+  await cluster.advance(70 * SECOND)
+
   for (let replaced = 0; replaced < 7; replaced++) {
-    nodes.push(start())
-    const old = nodes.shift() as Node
-    void old.leases.close().then(() => old.process.crash())
-    expect(await world.watchProblems(20, 0)).toEqual([''])
-    expect(await world.watchProblems(3 * SECOND, 500)).toEqual([''])
+    nodes.push(startWorker())
+    const oldNode = nodes.shift() as Node
+    void oldNode.leases.close().then(() => oldNode.process.crash())
+    // Checks without a pause during the first 20 ms of the shutdown, and then twice a second.
+    expect(await cluster.watchProblems(20, 0)).toEqual([''])
+    expect(await cluster.watchProblems(3 * SECOND, 500)).toEqual([''])
   }
-  await world.advance(70 * SECOND)
-  for (const node of nodes) await close(node)
-  expect(await world.watchProblems(50 * SECOND, 10 * SECOND)).toEqual([''])
-  await world.advance(30 * SECOND)
-  expect(await world.watchProblems(1)).toEqual(['No leader,No owner,Run missed'])
+  await cluster.advance(70 * SECOND)
+
+  for (const node of nodes) await shutDown(node)
+  expect(await cluster.watchProblems(50 * SECOND, 10 * SECOND)).toEqual([''])
+  await cluster.advance(30 * SECOND)
+  expect(await cluster.watchProblems(1)).toEqual(['No leader,No owner,Run missed'])
 })
 
-describe('a reader', () => {
-  it('finds a stuck key when a caller comes while it is watched, and does not wait if no key is old', async () => {
-    const [holder, caller] = [world.start({ holder: 'a' }), world.start()]
-    const look = () =>
-      world.advanceUntilSettled(
-        new HealthReader(getClientContext(world.observer)).readAndWatchStuckKeys({}, 5 * MINUTE, 30 * SECOND),
+describe('HealthReader', () => {
+  it('readAndWatchStuckKeys finds a waiter that arrives later, and does not wait if no lock is old', async () => {
+    const holder = cluster.start({ holder: 'a' })
+    const waiter = cluster.start()
+    const stuckMs = 5 * MINUTE
+    const watchMs = 30 * SECOND
+    const readAndWatch = () =>
+      cluster.advanceUntilSettled(
+        new HealthReader(getClientContext(cluster.observer)).readAndWatchStuckKeys({}, stuckMs, watchMs),
       )
-    await world.advanceUntilSettled(holder.leases.acquire(['account:7', 'idle']))
-    await look()
-    expect(world.time.nowMs).toBeLessThan(SECOND)
-    await world.advance(6 * MINUTE)
-    void sleepOn(caller, 20 * SECOND).then(() => caller.leases.acquire('account:7').catch(() => {}))
-    expect((await look()).locks).toMatchObject([{ key: 'account:7', holder: 'a', waiters: 1 }])
+    await cluster.advanceUntilSettled(holder.leases.acquire(['account:7', 'idle']))
+
+    await readAndWatch()
+    expect(cluster.time.nowMs).toBeLessThan(SECOND)
+
+    // Now both locks are old, but only one gets a waiter, 20 s into the watch.
+    await cluster.advance(6 * MINUTE)
+    void sleepOn(waiter, 20 * SECOND).then(() => waiter.leases.acquire('account:7').catch(() => {}))
+    expect((await readAndWatch()).locks).toMatchObject([{ key: 'account:7', holder: 'a', waiters: 1 }])
   })
 
-  it('rejects within seconds if the store does not respond, but waits for a listing that is only slow', async () => {
-    world.observer.network.next('list', { delayBeforeMs: 30 * SECOND })
-    expect(await world.readProblems()).toEqual([])
-    world.observer.network.hang()
-    const fromMs = world.time.nowMs
-    await expect(world.readHealth()).rejects.toMatchObject({ code: 'STORE_ERROR' })
-    expect(world.time.nowMs - fromMs).toBeLessThan(8 * SECOND)
+  it('a health check waits for a slow listing, but rejects within seconds if the store does not respond', async () => {
+    cluster.observer.network.next('list', { delayBeforeMs: 30 * SECOND })
+    expect(await cluster.readProblems()).toEqual([])
+
+    cluster.observer.network.hang()
+    const startMs = cluster.time.nowMs
+    await expect(cluster.readHealth()).rejects.toMatchObject({ code: 'STORE_ERROR' })
+    // After 2 s without a record, the reader sends a probe, which times out after 5 s.
+    expect(cluster.time.nowMs - startMs).toBeLessThan(8 * SECOND)
   })
 
-  it.each([0, 30 * SECOND])('needs no access to keys outside its prefix, if the listing takes %d ms', async (ms) => {
-    world.start({ prefix: 'shop:' }).leases.schedule('job', MINUTE, () => {})
-    await world.advance(2 * MINUTE)
-    const { store } = world
-    let error = new StoreError('forbidden', { outcome: 'none', permanent: true })
-    world.store = { ...store, inspect: (key) => (key.startsWith('shop:') ? store.inspect(key) : Promise.reject(error)) }
-    const limited = world.start()
-    limited.network.always('list', { delayBeforeMs: ms })
-    const read = () => world.advanceUntilSettled(new HealthReader(getClientContext(limited)).read({ prefix: 'shop:' }))
-    expect((await read()).tasks).toMatchObject([{ key: 'shop:job' }])
-    error = new StoreError('down', { outcome: 'unknown' })
-    await expect(read()).rejects.toThrow('down')
-  })
+  it.each([0, 30 * SECOND])(
+    'a health check needs no access to keys outside its prefix if the listing takes %d ms',
+    async (listingMs) => {
+      cluster.start({ prefix: 'shop:' }).leases.schedule('job', MINUTE, () => {})
+      await cluster.advance(2 * MINUTE)
+
+      const { store } = cluster
+      let errorOutsidePrefix = new StoreError('forbidden', { outcome: 'none', permanent: true })
+      cluster.store = {
+        ...store,
+        inspect: (key) => (key.startsWith('shop:') ? store.inspect(key) : Promise.reject(errorOutsidePrefix)),
+      }
+      const restrictedNode = cluster.start()
+      restrictedNode.network.always('list', { delayBeforeMs: listingMs })
+      const readHealth = () =>
+        cluster.advanceUntilSettled(new HealthReader(getClientContext(restrictedNode)).read({ prefix: 'shop:' }))
+
+      expect((await readHealth()).tasks).toMatchObject([{ key: 'shop:job' }])
+
+      // The reader does try such keys. It ignores a denied read, but not an outage.
+      errorOutsidePrefix = new StoreError('down', { outcome: 'unknown' })
+      await expect(readHealth()).rejects.toThrow('down')
+    },
+  )
 })
 
-it("a process knows the problems of its own tasks without a listing, also of other processes' runs", async () => {
-  const node = world.start()
-  const other = world.start({ aheadMs: 500 })
-  other.leases.schedule('job', 2 * MINUTE, fails('broken'))
+it("a process's metrics show the problems of its tasks without a listing, even if a run failed elsewhere", async () => {
+  const node = cluster.start()
+  // This process gets the run, because its clock is ahead.
+  const otherNode = cluster.start({ aheadMs: 500 })
+  otherNode.leases.schedule('job', 2 * MINUTE, failingWork('broken'))
   node.leases.schedule('job', 2 * MINUTE, () => {})
-  node.leases.elect('mailer', fails('broken'))
-  node.leases.partition('events', { count: 2 }, (lease) => (lease.partition ? fails('broken')() : untilAborted(lease)))
-  const health = () => [...getClientContext(node).readings()].filter(({ is }) => is === 'health')
-  await world.advance(3 * MINUTE)
-  health()
-  await world.advance(SECOND)
-  expect(health()).toMatchObject([
+  node.leases.elect('mailer', failingWork('broken'))
+  node.leases.partition('events', { count: 2 }, (lease) =>
+    lease.partition ? failingWork('broken')() : untilAborted(lease),
+  )
+  const collectHealthMetrics = () => [...getClientContext(node).readings()].filter(({ is }) => is === 'health')
+  await cluster.advance(3 * MINUTE)
+
+  // A collection returns cached readings, and starts a refresh for the next one.
+  collectHealthMetrics()
+  await cluster.advance(SECOND)
+
+  expect(collectHealthMetrics()).toMatchObject([
     { name: 'job', problems: ['Run failed'], failuresInARow: 1, isPaused: false },
     { name: 'mailer', problems: ['No leader'] },
     { name: 'events', problems: ['No owner'], partitions: 2 },
@@ -313,48 +399,60 @@ it("a process knows the problems of its own tasks without a listing, also of oth
 })
 
 it('a process reads the health of its tasks only if metrics are collected', async () => {
-  const node = world.start()
+  const node = cluster.start()
   // An idle schedule reads its records, but only the health check also reads its lease.
-  const healthReads = () => node.network.callsOf('inspect').filter(({ request }) => request.key === 'job').length
+  const countHealthReads = () => node.network.callsOf('inspect').filter(({ request }) => request.key === 'job').length
   node.leases.schedule('job', HOUR, () => {})
-  await world.advance(MINUTE)
-  expect(healthReads()).toBe(0)
-  Array.from(getClientContext(node).readings())
-  await world.advance(SECOND)
-  expect(healthReads()).toBe(1)
+
+  await cluster.advance(MINUTE)
+  expect(countHealthReads()).toBe(0)
+
+  Array.from(getClientContext(node).readings()) // collects the metrics
+  await cluster.advance(SECOND)
+  expect(countHealthReads()).toBe(1)
 })
 
-describe('the records', () => {
-  async function failEverything(options: { recordErrors?: boolean; holder?: string }, message: string) {
-    const { leases } = world.start(options)
-    leases.schedule('job', SECOND, fails(message))
-    leases.elect('mailer', fails(message))
-    leases.partition('events', { count: 12 }, fails(message))
-    await world.advance(40 * SECOND)
+describe('stored records', () => {
+  /** Lets a schedule, an election and partitions fail repeatedly. Returns the JSON of their three records. */
+  async function failAllTasks(options: { recordErrors?: boolean; holder?: string }, message: string) {
+    const { leases } = cluster.start(options)
+    leases.schedule('job', SECOND, failingWork(message))
+    leases.elect('mailer', failingWork(message))
+    leases.partition('events', { count: 12 }, failingWork(message)) // more than the ten that a record keeps
+    await cluster.advance(40 * SECOND)
+
     const metas = []
-    for (const key of ['job#last', 'mailer#terms', 'events#terms']) metas.push((await world.store.inspect(key))?.meta)
+    for (const key of ['job#last', 'mailer#terms', 'events#terms']) metas.push((await cluster.store.inspect(key))?.meta)
     return metas.map((meta) => JSON.stringify(meta))
   }
 
-  it('fit in 4 KiB with the longest names and errors', async () => {
-    for (const text of await failEverything({ holder: '€'.repeat(256) }, '"€\0\ud800'.repeat(5_000))) {
-      expect(text).toContain('TypeError')
-      expect(text).not.toMatch(/\\u/)
-      expect(Buffer.byteLength(text)).toBeLessThanOrEqual(4_096)
+  it('the records of tasks fit in 4 KiB with the longest holder name and huge errors', async () => {
+    // A quote, a three-byte character, NUL and a lone surrogate. Some stores reject the last two, which JSON escapes.
+    const hugeMessage = '"€\0\ud800'.repeat(5_000)
+
+    const records = await failAllTasks({ holder: '€'.repeat(256) }, hugeMessage)
+
+    for (const json of records) {
+      expect(json).toContain('TypeError')
+      expect(json).not.toMatch(/\\u/)
+      expect(Buffer.byteLength(json)).toBeLessThanOrEqual(4_096)
     }
   })
 
-  it('quote no error with recordErrors: false, and are hidden from list', async () => {
-    expect((await failEverything({ recordErrors: false }, 'private')).join()).not.toMatch(/private|TypeError/)
-    expect(await world.readProblems()).toContainEqual(expect.stringMatching(/^Run failed: .* failed on \S+\.$/))
-    await world.operate('pause')
-    const list = async () => {
+  it('the records of tasks contain no error with recordErrors: false, and leases.list hides them', async () => {
+    const records = await failAllTasks({ recordErrors: false }, 'private')
+    expect(records.join()).not.toMatch(/private|TypeError/)
+    expect(await cluster.readProblems()).toContainEqual(expect.stringMatching(/^Run failed: .* failed on \S+\.$/))
+
+    await cluster.operate('pause') // adds the schedule's control record
+    const listKeys = async () => {
       const keys = []
-      for await (const { key } of world.observer.leases.list()) keys.push(key)
+      for await (const { key } of cluster.observer.leases.list()) keys.push(key)
       return keys
     }
-    expect((await world.advanceUntilSettled(list())).filter((key) => !/^events#(\d+|members)$/.test(key))).toEqual([
-      'job',
-    ])
+    const listedKeys = await cluster.advanceUntilSettled(listKeys())
+
+    // The partitions and their member list are ordinary leases, which may be listed.
+    expect(listedKeys.filter((key) => !/^events#(\d+|members)$/.test(key))).toEqual(['job'])
   })
 })
