@@ -1,4 +1,9 @@
-// What schedules cost the store and the event loop, and the delays that this saving allows. In virtual time.
+// Schedules must put little load on the store, the event loop and memory. These tests limit that load, and also the
+// delays that infrequent polling causes. They run in virtual time.
+//
+// While one process executes a run, the others are on standby and poll its lease. They do so when the lease could
+// expire, but at least every 30 s, or every 5 s if they may have to start a run right afterwards. Every process also
+// polls for an operator's requests every 25 s.
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { beforeEach, expect, it } from 'vitest'
@@ -8,20 +13,21 @@ import { VirtualClock } from '../../../src/testing/index.js'
 import { type Node, untilAborted } from '../cluster.js'
 import { HOUR, MINUTE, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
-let world: ObservedCluster
+let cluster: ObservedCluster
+/** The process that started each run, in order. */
 let runners: Node[]
-/** Each call to the store. */
-let calls: { operation: string; key: string; atMs: number }[]
+/** The calls that `recordStoreCalls` has seen. */
+let storeCalls: { operation: string; key: string; atMs: number }[]
 
 beforeEach(() => {
-  world = new ObservedCluster()
+  cluster = new ObservedCluster()
   runners = []
-  calls = []
+  storeCalls = []
 })
 
-/** A process whose job runs every hour, for ten minutes. */
-function worker(options: ScheduleOptions = {}, name = 'job'): Node {
-  const node = world.start()
+/** Starts a process whose job runs every hour, for ten minutes. */
+function startWorker(options: ScheduleOptions = {}, name = 'job'): Node {
+  const node = cluster.start()
   node.leases.schedule(name, HOUR, options, (run) => {
     runners.push(node)
     return Promise.race([sleepOn(node, 10 * MINUTE), untilAborted(run)])
@@ -29,153 +35,188 @@ function worker(options: ScheduleOptions = {}, name = 'job'): Node {
   return node
 }
 
-function logCalls({ network }: Node): void {
+function recordStoreCalls({ network }: Node): void {
   const { inspect, acquire } = network
-  const log = (operation: string, key: string) => calls.push({ operation, key, atMs: world.time.nowMs })
+  const record = (operation: string, key: string) => storeCalls.push({ operation, key, atMs: cluster.time.nowMs })
   network.inspect = (key, call) => {
-    log('inspect', key)
+    record('inspect', key)
     return inspect(key, call)
   }
   network.acquire = (request, call) => {
-    log('acquire', request.key)
+    record('acquire', request.key)
     return acquire(request, call)
   }
 }
 
-/** Returns the process that has lost the run of 01:00, a minute after its start. */
-async function loser(options: ScheduleOptions = {}): Promise<Node> {
-  const nodes = [worker(options), worker(options)]
-  await world.advanceTo(HOUR + MINUTE)
-  return nodes.find((node) => node !== runners[0]) as Node
+/** Starts two workers, and advances to a minute into the run of 01:00. Returns the one that did not get the run. */
+async function startRunWithStandby(options: ScheduleOptions = {}): Promise<Node> {
+  const workers = [startWorker(options), startWorker(options)]
+  await cluster.advanceTo(HOUR + MINUTE)
+  return workers.find((node) => node !== runners[0]) as Node
 }
 
-async function leaseCallsDuring(ms: number, node: Node): Promise<string[]> {
-  logCalls(node)
-  await world.advance(ms)
-  return calls.filter(({ key }) => key === 'job').map(({ operation }) => operation)
+/** Advances by `ms`, and returns the operations that the process has performed on the job's lease meanwhile. */
+async function leaseOperationsDuring(ms: number, node: Node): Promise<string[]> {
+  recordStoreCalls(node)
+  await cluster.advance(ms)
+  return storeCalls.filter(({ key }) => key === 'job').map(({ operation }) => operation)
 }
 
-it('a process that has lost a run reads the lease only when it could expire, and never tries to acquire it', async () => {
-  const operations = await leaseCallsDuring(5 * MINUTE, await loser())
+it("a standby reads the run's lease only when it could expire, and never tries to acquire it", async () => {
+  const standby = await startRunWithStandby()
+
+  const operations = await leaseOperationsDuring(5 * MINUTE, standby)
+
   expect(new Set(operations)).toEqual(new Set(['inspect']))
-  expect(operations.length).toBeLessThanOrEqual(20)
+  expect(operations.length).toBeLessThanOrEqual(20) // a lease that is being renewed has at least 15 s left
 })
 
-it('a process that has lost a run reads a lease with a long TTL every 30 seconds', async () => {
-  expect(await leaseCallsDuring(5 * MINUTE, await loser({ ttlMs: HOUR }))).toHaveLength(10)
+it("a standby reads the run's lease every 30 seconds if the TTL is long", async () => {
+  const standby = await startRunWithStandby({ ttlMs: HOUR })
+
+  expect(await leaseOperationsDuring(5 * MINUTE, standby)).toHaveLength(10)
 })
 
 it.each([{ restartInterrupted: true }, { retryFailed: fixed({ delayMs: SECOND }), restartInterrupted: false }])(
-  'with %o, a process that has lost a run reads the lease every five seconds',
+  "with %o, a standby reads the run's lease every five seconds",
   async (options) => {
-    expect(await leaseCallsDuring(MINUTE, await loser(options))).toEqual(Array(12).fill('inspect'))
+    const standby = await startRunWithStandby(options)
+
+    expect(await leaseOperationsDuring(MINUTE, standby)).toEqual(Array(12).fill('inspect'))
   },
 )
 
-it('on a store without a clock, a process that has lost a run keeps trying to acquire the lease', async () => {
-  world.store = { ...world.store, capabilities: { ...world.store.capabilities, clock: 'observed' } }
-  expect(await leaseCallsDuring(MINUTE, await loser())).toEqual(Array(12).fill('acquire'))
+// On such a store, a dead holder's lease expires only for a process that keeps trying to acquire it.
+it("on a store without a clock, a standby tries to acquire the run's lease every five seconds", async () => {
+  cluster.store = { ...cluster.store, capabilities: { ...cluster.store.capabilities, clock: 'observed' } }
+  const standby = await startRunWithStandby()
+
+  expect(await leaseOperationsDuring(MINUTE, standby)).toEqual(Array(12).fill('acquire'))
 })
 
-it('a request that a process already knows starts within five seconds after the shutdown of the running process', async () => {
-  await loser()
-  await world.operate('runNow')
-  await world.advance(30 * SECOND)
-  await world.advanceUntilSettled((runners[0] as Node).leases.close())
-  expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
+it('a standby that has seen a runNow request starts it within five seconds after the running process shuts down', async () => {
+  await startRunWithStandby()
+  await cluster.operate('runNow')
+  await cluster.advance(30 * SECOND) // until the standby has polled for requests
+
+  await cluster.advanceUntilSettled((runners[0] as Node).leases.close())
+
+  expect(await cluster.advanceUntil(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
 })
 
-it('a known request starts within seconds after the run, although minHoldMs keeps the lease of a process that has died', async () => {
-  await loser({ minHoldMs: 30 * MINUTE })
-  await world.operate('runNow')
-  await world.advanceTo(HOUR + 10 * MINUTE + 100)
+it('a runNow request starts within 11 seconds after a run, although minHoldMs keeps the lease of its dead process', async () => {
+  await startRunWithStandby({ minHoldMs: 30 * MINUTE })
+  await cluster.operate('runNow')
+
+  await cluster.advanceTo(HOUR + 10 * MINUTE + 100) // just after the run has ended
   runners[0]?.process.crash()
-  expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(11 * SECOND)
+
+  expect(await cluster.advanceUntil(() => runners.length === 2)).toBeLessThan(11 * SECOND)
 })
 
-it('a time that came due during a manual run starts within five seconds after the shutdown of that run', async () => {
-  for (let count = 0; count < 2; count++) worker({ ttlMs: HOUR })
-  await world.advanceTo(55 * MINUTE)
-  await world.operate('runNow')
-  await world.advanceTo(HOUR + SECOND)
-  await world.advanceUntilSettled((runners[0] as Node).leases.close())
-  expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
+it('a run that came due during a manual run starts within five seconds after the running process shuts down', async () => {
+  for (let count = 0; count < 2; count++) startWorker({ ttlMs: HOUR })
+  await cluster.advanceTo(55 * MINUTE)
+  await cluster.operate('runNow')
+  await cluster.advanceTo(HOUR + SECOND)
+
+  await cluster.advanceUntilSettled((runners[0] as Node).leases.close())
+
+  expect(await cluster.advanceUntil(() => runners.length === 2)).toBeLessThan(5.1 * SECOND)
 })
 
-const MOMENTS = [1, 9, 17, 26, 44].map((seconds) => seconds * SECOND)
+/** These offsets fall at different points between the standby's polls. */
+const OFFSETS_MS = [1, 9, 17, 26, 44].map((seconds) => seconds * SECOND)
 
-it.each(MOMENTS)(
-  'a request made %i ms later, just before the running process stops, starts within 25 seconds',
-  async (ms) => {
-    await loser({ ttlMs: HOUR })
-    await world.advance(ms)
-    await world.operate('runNow')
-    await world.advanceUntilSettled((runners[0] as Node).leases.close())
-    expect(await world.advanceUntil(() => runners.length === 2)).toBeLessThan(25.1 * SECOND)
+it.each(OFFSETS_MS)(
+  'a runNow request made just before the running process shuts down starts within 25 seconds (offset: %i ms)',
+  async (offsetMs) => {
+    await startRunWithStandby({ ttlMs: HOUR })
+    await cluster.advance(offsetMs)
+
+    await cluster.operate('runNow')
+    await cluster.advanceUntilSettled((runners[0] as Node).leases.close())
+
+    expect(await cluster.advanceUntil(() => runners.length === 2)).toBeLessThan(25.1 * SECOND)
   },
 )
 
-it.each(MOMENTS)(
-  'after a forced revoke %i ms later, the crash of the running process is reported within 30 seconds',
-  async (ms) => {
-    await loser({ ttlMs: HOUR })
-    await world.advance(ms)
+it.each(OFFSETS_MS)(
+  'a standby reports a crashed run within 30 seconds after a forced revoke of its lease (offset: %i ms)',
+  async (offsetMs) => {
+    await startRunWithStandby({ ttlMs: HOUR })
+    await cluster.advance(offsetMs)
+
     runners[0]?.process.crash()
-    await world.advanceUntilSettled(world.observer.leases.revoke('job', { force: true }))
-    expect(await world.advanceUntil(() => world.events('run-interrupted').length === 1)).toBeLessThan(30.1 * SECOND)
+    await cluster.advanceUntilSettled(cluster.observer.leases.revoke('job', { force: true }))
+
+    const reportedAfterMs = await cluster.advanceUntil(() => cluster.events('run-interrupted').length === 1)
+    expect(reportedAfterMs).toBeLessThan(30.1 * SECOND)
   },
 )
 
-it('schedules that were started milliseconds apart poll in at most two groups, within 25 seconds', async () => {
-  const node = world.start()
-  for (let number = 0; number < 10; number++, await world.advance(20))
-    node.leases.schedule(`job-${number}`, HOUR, () => {})
-  await world.advanceTo(SECOND)
-  logCalls(node)
-  await world.advanceTo(40 * SECOND)
-  const times = calls.filter(({ key }) => key.endsWith('#ctrl')).map(({ atMs }) => Math.round(atMs))
-  expect([times.length, new Set(times).size <= 2]).toEqual([10, true])
-  for (const [number, atMs] of times.entries()) expect(atMs).toBeLessThanOrEqual(25 * SECOND + 20 * number + 1)
+it('ten schedules that start 20 ms apart poll in at most two batches, each within 25 seconds of its start', async () => {
+  const node = cluster.start()
+  for (let index = 0; index < 10; index++) {
+    node.leases.schedule(`job-${index}`, HOUR, () => {})
+    await cluster.advance(20)
+  }
+  await cluster.advanceTo(SECOND)
+
+  recordStoreCalls(node)
+  await cluster.advanceTo(40 * SECOND)
+
+  const pollTimesMs = storeCalls.filter(({ key }) => key.endsWith('#ctrl')).map(({ atMs }) => Math.round(atMs))
+  expect(pollTimesMs).toHaveLength(10)
+  expect(new Set(pollTimesMs).size).toBeLessThanOrEqual(2)
+  for (const [index, atMs] of pollTimesMs.entries()) expect(atMs).toBeLessThanOrEqual(25 * SECOND + 20 * index + 1)
 })
 
-it('schedules that are due together start ten in each turn of the event loop', async () => {
+it('schedules that are due together start ten per turn of the event loop', async () => {
+  // Each timer that fires counts as a new turn.
   const clock = new VirtualClock({ wallMs: 0 })
-  const startsInTurn: number[] = []
+  const startsPerTurn: number[] = []
   const setTimer: typeof systemClock.setTimer = (ms, fire) =>
     clock.setTimer(ms, () => {
-      startsInTurn.push(0)
+      startsPerTurn.push(0)
       fire()
     })
-  const counting = { monoMs: () => clock.monoMs(), wallMs: () => clock.wallMs(), setTimer }
-  const leases = createLeases({ store: memoryStore({ clock }), clock: counting })
-  for (let number = 0; number < 35; number++)
-    leases.schedule(`job-${number}`, MINUTE, () => void startsInTurn.push((startsInTurn.pop() ?? 0) + 1))
+  const countStart = () => void startsPerTurn.push((startsPerTurn.pop() ?? 0) + 1)
+  const turnCountingClock = { monoMs: () => clock.monoMs(), wallMs: () => clock.wallMs(), setTimer }
+  const leases = createLeases({ store: memoryStore({ clock }), clock: turnCountingClock })
+
+  for (let index = 0; index < 35; index++) leases.schedule(`job-${index}`, MINUTE, countStart)
   await clock.advance(2 * MINUTE + SECOND)
-  expect(startsInTurn.filter(Boolean)).toEqual([10, 10, 10, 5, 10, 10, 10, 5])
+
+  expect(startsPerTurn.filter(Boolean)).toEqual([10, 10, 10, 5, 10, 10, 10, 5])
   await clock.advanceUntil(leases.close())
 })
 
 it('an idle schedule keeps no past runs in memory, and the store still has them', async () => {
   const clock = new VirtualClock({ wallMs: 0 })
-  const shared = memoryStore({ clock })
-  const read: WeakRef<object>[] = []
-  // The store gets and returns copies, as over a network.
+  const backingStore = memoryStore({ clock })
+  const pastRunRefs: WeakRef<object>[] = []
+  // The store receives and returns copies, as over a network. So only the client can keep a returned run alive.
   const store: LeaseStore = {
-    ...shared,
-    acquire: (request, call) => shared.acquire(structuredClone(request), call),
+    ...backingStore,
+    acquire: (request, call) => backingStore.acquire(structuredClone(request), call),
     async inspect(key, call) {
-      const record = structuredClone(await shared.inspect(key, call))
-      for (const run of Object(record?.meta).past?.runs ?? []) read.push(new WeakRef(run))
+      const record = structuredClone(await backingStore.inspect(key, call))
+      for (const run of Object(record?.meta).past?.runs ?? []) pastRunRefs.push(new WeakRef(run))
       return record
     },
   }
   const leases = createLeases({ store, clock })
   leases.schedule('job', MINUTE, () => {})
   await clock.advance(4.5 * MINUTE)
+
+  // A new WeakRef keeps its target alive until the current task ends, so yield before collecting garbage.
   await new Promise(setImmediate)
   setFlagsFromString('--expose-gc')
   runInNewContext('gc')()
-  expect([read.length > 0, read.filter((run) => run.deref() !== undefined)]).toEqual([true, []])
+
+  expect(pastRunRefs.length).toBeGreaterThan(0)
+  expect(pastRunRefs.filter((ref) => ref.deref() !== undefined)).toEqual([])
   expect((await clock.advanceUntil(leases.inspect('job'))).scheduleDetails?.runs).toHaveLength(4)
   await clock.advanceUntil(leases.close())
 })

@@ -1,10 +1,12 @@
-// The search for a pattern's next time in a zone: it agrees with croner's own, and is quick for every pattern.
+// The search for the next time at which a cron pattern matches in a time zone. It must give the same results as the
+// croner package's own search, and stay fast for patterns that would make that search block.
 import { Cron } from 'croner'
 import { expect, it } from 'vitest'
 import { nextTimes } from '../../../src/index.js'
 import { nextCronTime } from '../../../src/tasks/schedule/cron-search.js'
 import { DAY, HOUR, MINUTE } from '../health/observed-cluster.js'
 
+// Each row has a zone, an instant at which its UTC offset changes, and a local hour that the change skips or repeats.
 it.each([
   ['Europe/Berlin', '2030-03-31T01:00Z', 2],
   ['Europe/Berlin', '2030-10-27T01:00Z', 2],
@@ -12,53 +14,49 @@ it.each([
   ['America/Santiago', '2030-09-08T04:00Z', 0],
   ['America/Santiago', '2030-04-07T03:00Z', 23],
   ['America/Nuuk', '2030-03-31T01:00Z', 23],
-  ['Australia/Lord_Howe', '2030-10-05T15:30Z', 2],
-  ['Antarctica/Troll', '2030-10-27T01:00Z', 1],
-  ['Pacific/Apia', '2011-12-30T10:00Z', 12],
-  ['Africa/Monrovia', '1972-01-07T00:44:30Z', 0],
-])('the times in %s around the change at %s are those of croner', (timezone, change, hour) => {
-  const distances = [-200 * DAY, -3 * DAY - 1, -DAY, -HOUR, -20 * MINUTE, -1, 0, 20 * MINUTE, HOUR]
-  const afters = distances.map((ms) => Date.parse(change) + ms)
-  const month = new Date(change).getUTCMonth() + 1
-  for (const pattern of [
-    `0 ${hour} * * *`,
-    `10,50 ${hour} * ${month} *`,
-    `*/25 ${hour} * * 0,6`,
-    '@hourly',
-    '@daily',
-  ]) {
-    const cron = new Cron(pattern, { timezone, fixedTimeRule: 'no-wildcard' })
-    const expected = afters.map((afterMs) => cron.nextRun(new Date(afterMs))?.getTime())
-    expect(
-      afters.map((afterMs) => nextCronTime(pattern, timezone, afterMs)),
-      pattern,
-    ).toEqual(expected)
+  ['Australia/Lord_Howe', '2030-10-05T15:30Z', 2], // changes by half an hour
+  ['Antarctica/Troll', '2030-10-27T01:00Z', 1], // changes by two hours
+  ['Pacific/Apia', '2011-12-30T10:00Z', 12], // skipped a whole day
+  ['Africa/Monrovia', '1972-01-07T00:44:30Z', 0], // had an offset that was not a whole number of minutes
+])('nextCronTime agrees with croner in %s around the offset change at %s', (timezone, changeAt, hour) => {
+  const distancesMs = [-200 * DAY, -3 * DAY - 1, -DAY, -HOUR, -20 * MINUTE, -1, 0, 20 * MINUTE, HOUR]
+  const searchStartsMs = distancesMs.map((distanceMs) => Date.parse(changeAt) + distanceMs)
+  const month = new Date(changeAt).getUTCMonth() + 1
+  const patterns = [`0 ${hour} * * *`, `10,50 ${hour} * ${month} *`, `*/25 ${hour} * * 0,6`, '@hourly', '@daily']
+
+  for (const pattern of patterns) {
+    const croner = new Cron(pattern, { timezone, fixedTimeRule: 'no-wildcard' })
+    const expected = searchStartsMs.map((afterMs) => croner.nextRun(new Date(afterMs))?.getTime())
+    const actual = searchStartsMs.map((afterMs) => nextCronTime(pattern, timezone, afterMs))
+    expect(actual, pattern).toEqual(expected)
   }
 })
 
-it('a date that is 40 years away is found', () => {
+it('nextTimes finds a Monday on 29 February that is 40 years away', () => {
   const times = nextTimes('0 0 29 2 +MON', { after: new Date('2072-03-01') })
+
   expect(times).toEqual([new Date('2112-02-29')])
 })
 
-it('nextTimes rejects a string of over 10,000 characters', () => {
+it('nextTimes rejects a pattern of over 10,000 characters', () => {
   expect(() => nextTimes(`${'0,'.repeat(5_000)}0 * * * *`)).toThrow(/too long/)
 })
 
+/** `1W,2W,…,31W`: the weekday that is nearest to each day of the month. */
 const NEAREST_WEEKDAYS = Array.from({ length: 31 }, (_, day) => `${day + 1}W`).join()
 
-function cpuMsOf(work: () => void): number {
+function measureCpuMs(work: () => void): number {
   const before = process.cpuUsage()
   work()
   return process.cpuUsage(before).user / 1_000
 }
 
 /**
- * The slowest search that a pattern can need: croner tries 31 nearest weekdays in the 28 years that contain every
- * calendar. A machine's speed changes this time and that of `nextTimes` alike. The searches that Holdfast avoids cover
- * 400 years.
+ * The CPU time of the slowest search that a pattern can need: croner tries 31 nearest weekdays in the 28 years that
+ * contain every possible calendar. It serves as the baseline, because a slow machine affects it as much as it affects
+ * `nextTimes`. The searches that Holdfast must avoid cover 400 years.
  */
-const SLOWEST_SEARCH_MS = cpuMsOf(() =>
+const SLOWEST_SEARCH_MS = measureCpuMs(() =>
   new Cron(`0 0 0 ${NEAREST_WEEKDAYS} * +0,6 2001-2028`, { utcOffset: 0 }).nextRun(new Date(0)),
 )
 
@@ -70,15 +68,16 @@ it.each([
   ['nearest weekdays on a weekend', `0 0 ${NEAREST_WEEKDAYS} * +0,6`, 'UTC', /no date matches it/],
   ['a long list of names', `0 0 * * ${'sun-sun,'.repeat(1_200)}!`, 'UTC', /the weekday must be/],
   ['a megabyte of text', `0 0 * * ${'sun-sun,'.repeat(125_000)}1`, 'UTC', /too long/],
-])('nextTimes costs less than three searches of 28 years for %s', (_, cron, timezone, expected) => {
-  let result: unknown
-  const cpuMs = cpuMsOf(() => {
+])('for %s, nextTimes takes less CPU time than three searches of 28 years', (_, cron, timezone, expected) => {
+  let timeOrError: unknown
+  const cpuMs = measureCpuMs(() => {
     try {
-      result = nextTimes({ cron, timezone }, { after: new Date('2030-01-01') })[0]?.toISOString()
+      timeOrError = nextTimes({ cron, timezone }, { after: new Date('2030-01-01') })[0]?.toISOString()
     } catch (error) {
-      result = String(error)
+      timeOrError = String(error)
     }
   })
+
   expect(cpuMs).toBeLessThan(3 * SLOWEST_SEARCH_MS)
-  expect(result).toMatch(expected)
+  expect(timeOrError).toMatch(expected)
 })

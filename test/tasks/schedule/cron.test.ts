@@ -1,4 +1,5 @@
-// Cron patterns: their times, and the messages for patterns that would not do what their author expects.
+// Cron patterns: the times that they produce, the caching of those times, and the errors and warnings for patterns
+// that would not do what their author expects.
 import { Cron } from 'croner'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { heapBytes } from '../../../bench/harness/heap.js'
@@ -7,10 +8,21 @@ import { compileCron, createCronTimetable, parseCron } from '../../../src/tasks/
 import { createNextTimeFn, timesBetween } from '../../../src/tasks/schedule/times.js'
 import { Cluster } from '../cluster.js'
 
-function timesOf(when: string | CronSchedule, from: string, hours: number): string[] {
+const HOUR_MS = 3_600_000
+const DAY_MS = 86_400_000
+
+/** Returns up to ten times at which the pattern matches in the `hours` after `from`, as HH:MM in UTC. */
+function listUtcTimes(when: string | CronSchedule, from: string, hours: number): string[] {
   const next = createNextTimeFn(createCronTimetable(parseCron(when)))
-  const times = timesBetween(next, Date.parse(from), Date.parse(from) + hours * 3_600_000, 10)
+  const times = timesBetween(next, Date.parse(from), Date.parse(from) + hours * HOUR_MS, 10)
   return times.map((time) => new Date(time).toISOString().slice(11, 16))
+}
+
+/** Calls `schedule`, and returns the problems that it reports with `schedule-misconfigured` events. */
+function problemsReportedFor(when: Schedule): string[] {
+  const cluster = new Cluster()
+  cluster.start().leases.schedule('report', when, () => {})
+  return cluster.events('schedule-misconfigured').map(({ problem }) => problem)
 }
 
 it.each([
@@ -22,82 +34,103 @@ it.each([
   const cluster = new Cluster()
   const runs: string[] = []
   cluster.start().leases.schedule('report', when, (run) => runs.push(run.scheduledFor.toISOString()))
-  await cluster.advance(4 * 3_600_000)
+
+  await cluster.advance(4 * HOUR_MS)
+
   expect(runs).toEqual([expected])
 })
 
-it('0/5 means every five minutes', () => {
-  expect(timesOf('0/5 * * * *', '2030-01-01T00:00Z', 0.25)).toEqual(['00:05', '00:10', '00:15'])
+it('0/5 in the minute field means every five minutes', () => {
+  expect(listUtcTimes('0/5 * * * *', '2030-01-01T00:00Z', 0.25)).toEqual(['00:05', '00:10', '00:15'])
 })
 
 it.each([
-  ['2030-10-26T23:00Z', ['00:30', '13:30']],
-  ['2030-03-30T23:00Z', ['01:00', '12:30']],
-])('a list of fixed hours runs once each in the night of daylight saving from %s', (from, expected) => {
-  expect(timesOf({ cron: '30 2,14 * * *', timezone: 'Europe/Berlin' }, from, 20)).toEqual(expected)
+  ['2030-10-26T23:00Z', ['00:30', '13:30']], // 02:30 occurs twice in Berlin, and runs the first time
+  ['2030-03-30T23:00Z', ['01:00', '12:30']], // 02:30 does not occur, and runs when the clock jumps
+])('each hour of a list runs once on the day of a daylight saving change (from %s)', (from, expected) => {
+  expect(listUtcTimes({ cron: '30 2,14 * * *', timezone: 'Europe/Berlin' }, from, 20)).toEqual(expected)
 })
 
 it.each(['30 2 * * *', '30 2,14 * * *', '*/20 * * * *', '15 * * * *'])(
-  'the times of %s do not depend on earlier questions, also around daylight saving',
+  'the cached times of %s equal newly computed ones, even around daylight saving changes',
   (cron) => {
-    const timetable = () => createNextTimeFn(createCronTimetable({ pattern: cron, timezone: 'Europe/Berlin' }))
-    const used = timetable()
-    for (const night of ['2030-03-30T23:00Z', '2030-10-26T23:00Z']) {
-      const times = Array.from({ length: 48 }, (_, step) => Date.parse(night) + step * 300_000)
-      const asked = [...times, ...[...times].reverse()].flatMap((time) => [time - 1, time])
-      expect(asked.map(used)).toEqual(asked.map((time) => timetable()(time)))
+    const createNext = () => createNextTimeFn(createCronTimetable({ pattern: cron, timezone: 'Europe/Berlin' }))
+    const cachedNext = createNext()
+
+    for (const changeNight of ['2030-03-30T23:00Z', '2030-10-26T23:00Z']) {
+      // Search from every fifth minute of four hours, and from 1 ms before it, first forwards and then backwards.
+      const times = Array.from({ length: 48 }, (_, step) => Date.parse(changeNight) + step * 300_000)
+      const searchStarts = [...times, ...[...times].reverse()].flatMap((time) => [time - 1, time])
+
+      expect(searchStarts.map(cachedNext)).toEqual(searchStarts.map((time) => createNext()(time)))
     }
   },
 )
 
-it('a timetable with a pattern and zone of its own keeps less than 4 kB', () => {
+it('a timetable that shares its pattern and zone with no other uses less than 4 kB of heap', () => {
   const zones = ['Europe/Berlin', 'Asia/Tokyo', 'America/Lima']
-  const timetable = (number: number) => {
-    const cron = `${number % 60} ${number % 23} * * *`
-    const next = createNextTimeFn(createCronTimetable(parseCron({ cron, timezone: zones[number % zones.length] })))
+  const createUsedTimetable = (index: number) => {
+    const cron = `${index % 60} ${index % 23} * * *`
+    const next = createNextTimeFn(createCronTimetable(parseCron({ cron, timezone: zones[index % zones.length] })))
     next(next(0))
     return next
   }
-  const before = heapBytes()
-  const kept = Array.from({ length: 1_000 }, (_, number) => timetable(number))
-  expect((heapBytes() - before) / kept.length).toBeLessThan(4_000)
+
+  const bytesBefore = heapBytes()
+  const timetables = Array.from({ length: 1_000 }, (_, index) => createUsedTimetable(index))
+
+  expect((heapBytes() - bytesBefore) / timetables.length).toBeLessThan(4_000)
 })
 
-it('a timetable computes each time once while it is asked about the last run and the present in turn', () => {
-  const computed = vi.spyOn(Cron.prototype, 'nextRun')
-  onTestFinished(() => computed.mockRestore())
+it('a timetable searches only once for each time, although calls alternate between the last run and the present', () => {
+  const cronerSearch = vi.spyOn(Cron.prototype, 'nextRun')
+  onTestFinished(() => cronerSearch.mockRestore())
   const next = createNextTimeFn(createCronTimetable({ pattern: '@daily', timezone: 'UTC' }))
-  for (let ms = 0; ms < 10; ms++) expect([next(ms), next(86_400_000 + ms)]).toEqual([86_400_000, 172_800_000])
-  expect(computed).toHaveBeenCalledTimes(2)
+
+  for (let ms = 0; ms < 10; ms++) {
+    expect(next(ms)).toBe(DAY_MS)
+    expect(next(DAY_MS + ms)).toBe(2 * DAY_MS)
+  }
+
+  expect(cronerSearch).toHaveBeenCalledTimes(2)
 })
 
-it('200 schedules with one pattern compute no more times than one schedule, from their creation to their runs', async () => {
-  const computed = vi.spyOn(Cron.prototype, 'nextRun')
-  onTestFinished(() => computed.mockRestore())
-  async function computationsOf(count: number, timezone: string): Promise<number> {
-    computed.mockClear()
+it('200 schedules with one pattern need as few searches as one schedule, from their creation to their runs', async () => {
+  const cronerSearch = vi.spyOn(Cron.prototype, 'nextRun')
+  onTestFinished(() => cronerSearch.mockRestore())
+
+  async function countSearches(scheduleCount: number, timezone: string): Promise<number> {
+    cronerSearch.mockClear()
     const cluster = new Cluster()
     const { leases } = cluster.start()
     let runs = 0
-    for (let id = 0; id < count; id++) leases.schedule(`job-${id}`, { cron: '1 1 * * *', timezone }, () => runs++)
+    for (let id = 0; id < scheduleCount; id++)
+      leases.schedule(`job-${id}`, { cron: '1 1 * * *', timezone }, () => runs++)
+
     await cluster.advance(90_000)
-    expect(runs).toBe(count)
-    return computed.mock.calls.length
+    expect(runs).toBe(scheduleCount)
+    return cronerSearch.mock.calls.length
   }
-  expect(await computationsOf(200, 'Europe/Oslo')).toBe(await computationsOf(1, 'Europe/Rome'))
+
+  // In both zones, 01:01 is a minute after the cluster's start. With one zone, the second count would use the cache.
+  expect(await countSearches(200, 'Europe/Oslo')).toBe(await countSearches(1, 'Europe/Rome'))
 })
 
-it('the latest 1,000 patterns are shared, however their zone is written', () => {
-  const first = compileCron({ cron: '1 2 3 4 *', timezone: 'Asia/Seoul' })
-  const add = (number: number) => compileCron(`${number % 60} ${Math.floor(number / 60)} 9 9 *`)
-  for (let number = 1; number < 1_000; number++) add(number)
-  expect(compileCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).toBe(first)
-  add(0)
-  expect(compileCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).not.toBe(first)
+it('compileCron caches the latest 1,000 patterns, whether the zone is an option or a CRON_TZ prefix', () => {
+  const oldest = compileCron({ cron: '1 2 3 4 *', timezone: 'Asia/Seoul' })
+  const compileOtherPattern = (index: number) => compileCron(`${index % 60} ${Math.floor(index / 60)} 9 9 *`)
+
+  for (let index = 1; index < 1_000; index++) compileOtherPattern(index)
+  expect(compileCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).toBe(oldest)
+
+  compileOtherPattern(0)
+  expect(compileCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).not.toBe(oldest)
 })
 
-it('an invalid zone is rejected although its text and its pattern together spell a shared pattern', () => {
+it('compileCron rejects an invalid zone even if it gives the same cache key as a valid schedule', () => {
+  // The key is the zone followed by the pattern, so it is "UTC 5 0 3 * * *" for both.
   compileCron('5 0 3 * * *')
+
   expect(() => compileCron({ cron: '0 3 * * *', timezone: 'UTC 5' })).toThrow(/timezone must be/)
 })
 
@@ -144,20 +177,24 @@ it.each([
   [{ cron: 'CRON_TZ=UTC @daily', timezone: 'Europe/Berlin' }, /must match the pattern/],
   [{ cron: '@daily', tz: 'UTC' }, /tz is not an option/],
   [{ cron: 5 }, /cron must be a string/],
-])('schedule throws at once for %j', (when, message) => {
+])('schedule rejects %j synchronously, and explains the mistake', (when, message) => {
   expect(() => new Cluster().start().leases.schedule('report', when as never, () => {})).toThrow(message)
 })
 
-it.each(['timezone', 'timeZone', 'tz'])('the error for %s among the options shows where the zone belongs', (name) => {
-  const { leases } = new Cluster().start()
-  const options = { [name]: 'Europe/Berlin' }
-  expect(() => leases.schedule('report', '@daily', options, () => {})).toThrow(
-    `${name} is not an option here: pass { cron, timezone } as the second argument; got "Europe/Berlin"`,
-  )
-  expect(() => scheduleEach(leases, 'reports', { ...options, list: () => [] }, () => {})).toThrow(
-    `${name} is not an option here: return { id, cron, timezone } for each entry of list`,
-  )
-})
+it.each(['timezone', 'timeZone', 'tz'])(
+  'a %s option is rejected with an error that says where the zone belongs',
+  (name) => {
+    const { leases } = new Cluster().start()
+    const options = { [name]: 'Europe/Berlin' }
+
+    expect(() => leases.schedule('report', '@daily', options, () => {})).toThrow(
+      `${name} is not an option here: pass { cron, timezone } as the second argument; got "Europe/Berlin"`,
+    )
+    expect(() => scheduleEach(leases, 'reports', { ...options, list: () => [] }, () => {})).toThrow(
+      `${name} is not an option here: return { id, cron, timezone } for each entry of list`,
+    )
+  },
+)
 
 it.each<[Schedule, RegExp[]]>([
   [{ cron: '0 9 * * *', timezone: 'BST' }, [/BST stands for Asia\/Dhaka/]],
@@ -166,13 +203,12 @@ it.each<[Schedule, RegExp[]]>([
   [{ cron: '0 9 * * *', timezone: 'EST' }, [/EST stands for/]],
   [{ cron: '0 9 * * *', timezone: 'CET' }, []],
   [{ cron: '0 9 * * *', timezone: 'utc' }, []],
-])('an abbreviation of a time zone is reported with the zone that it stands for (%#)', (when, problems) => {
-  const cluster = new Cluster()
-  cluster.start().leases.schedule('report', when, () => {})
-  const reported = cluster.events('schedule-misconfigured').map(({ problem }) => problem)
-  expect(reported).toEqual(problems.map((problem) => expect.stringMatching(problem)))
+])('schedule reports a misleading zone abbreviation, with the zone that it stands for (%#)', (when, problems) => {
+  expect(problemsReportedFor(when)).toEqual(problems.map((problem) => expect.stringMatching(problem)))
 })
 
+// A pattern with both a day and a weekday matches if either does. Its author probably wanted both to match if the days
+// are whole weeks, as in "the first Monday", or if just one of the two fields lists all its values.
 it.each<[Schedule, boolean]>([
   ['0 0 12 1-7 * MON', true],
   ['CRON_TZ=Europe/Berlin 0 12 8-14 * 1', true],
@@ -191,19 +227,19 @@ it.each<[Schedule, boolean]>([
   ['0 12 1-10 * MON', false],
   ['0 12 L * MON', false],
   ['0 12 1-31 * 0-6', false],
-])('a pattern that needs both its day and its weekday to match is reported with the advice of + (%#)', (when, is) => {
-  const cluster = new Cluster()
-  cluster.start().leases.schedule('report', when, () => {})
-  const reported = cluster.events('schedule-misconfigured').map(({ problem }) => problem)
-  expect(reported).toEqual(is ? [expect.stringMatching(/^Spring .* Put \+ before the weekday$/)] : [])
+])('schedule suggests + only if both the day and the weekday seem meant to match (%#)', (when, isReported) => {
+  const advice = expect.stringMatching(/^Spring .* Put \+ before the weekday$/)
+
+  expect(problemsReportedFor(when)).toEqual(isReported ? [advice] : [])
 })
 
-it('a reported pattern keeps its meaning: the day or the weekday matches', () => {
-  expect(timesOf('0 12 1-7 * MON', '2030-01-01T00:00Z', 15 * 24)).toHaveLength(8)
+it('despite that warning, a pattern without + matches on its days or on its weekday', () => {
+  // These are 1 to 7 January, and Monday the 14th.
+  expect(listUtcTimes('0 12 1-7 * MON', '2030-01-01T00:00Z', 15 * 24)).toHaveLength(8)
 })
 
-it('BST keeps its meaning of six hours ahead of UTC', () => {
-  expect(timesOf({ cron: '0 9 * * *', timezone: 'BST' }, '2030-07-01T00:00Z', 24)).toEqual(['03:00'])
+it('despite its warning, BST means Bangladesh, six hours ahead of UTC', () => {
+  expect(listUtcTimes({ cron: '0 9 * * *', timezone: 'BST' }, '2030-07-01T00:00Z', 24)).toEqual(['03:00'])
 })
 
 it.each([
@@ -215,9 +251,8 @@ it.each([
   ['0 12 * * ? *', {}, [/AWS/]],
   ['0 3 * * *', { maxRuns: 1 }, [/paused and maxRuns/]],
   ['0 3 * * *', { paused: true }, [/paused and maxRuns/]],
-])("the application's own Cron for %s with %j is accepted with the reports %s", (pattern, options, problems) => {
-  const cluster = new Cluster()
-  cluster.start().leases.schedule('report', new Cron(pattern, options), () => {})
-  const reported = cluster.events('schedule-misconfigured').map(({ problem }) => problem)
+])('schedule accepts a Cron instance for %s with %j, and reports the problems %s', (pattern, options, problems) => {
+  const reported = problemsReportedFor(new Cron(pattern, options))
+
   expect(reported).toEqual(problems.map((problem) => expect.stringMatching(problem)))
 })

@@ -1,81 +1,109 @@
-// The warnings about a run say whether it starts again, and that a fence does not stop a repeat.
+// The warning about an interrupted or failed run must say truthfully whether the run will start again, and caution that
+// a fence does not stop a repeat. The job is a schedule set with one entry, which runs once, at 00:01.
 import { beforeEach, expect, it } from 'vitest'
 import { fixed, type ScheduleOptions } from '../../../src/index.js'
 import { captureWarnings } from '../../core/capture-warnings.js'
 import { MINUTE, SECOND } from '../health/observed-cluster.js'
 import { TenantCluster } from './each/tenant-cluster.js'
 
-const RESTARTS = { restartInterrupted: true }
-const WILL_START = expect.stringMatching(/will start again[^`]*fence does not stop a repeat[^`]*$/)
-const WILL_NOT = expect.stringMatching(/will not start again.*`holdfast run-now .*fence does not stop a repeat/)
+const WITH_RESTART = { restartInterrupted: true }
+/** This warning must not offer a command, which would be in backticks. */
+const WILL_RESTART = expect.stringMatching(/will start again[^`]*fence does not stop a repeat[^`]*$/)
+const WILL_NOT_RESTART = expect.stringMatching(/will not start again.*`holdfast run-now .*fence does not stop a repeat/)
 
-let world: TenantCluster
-let printed: string[]
+let cluster: TenantCluster
+let warnings: string[]
 beforeEach(() => {
-  printed = captureWarnings()
-  world = new TenantCluster()
-  world.upsertEntries('1 0 1 1 *', 1)
-  world.runMs = 10 * MINUTE
+  warnings = captureWarnings()
+  cluster = new TenantCluster()
+  cluster.upsertEntries('1 0 1 1 *', 1)
+  cluster.runMs = 10 * MINUTE
 })
 
-const warnings = (code = 'RUN_INTERRUPTED'): string[] => printed.filter((line) => line.startsWith(`HOLDFAST_${code}`))
+const warningsWithCode = (code: string): string[] => warnings.filter((line) => line.startsWith(`HOLDFAST_${code}`))
 
-/** Starts a process, and gives it the time to start the run. */
-async function worker(options: ScheduleOptions): Promise<ReturnType<TenantCluster['startWorker']>> {
-  const node = world.startWorker(options, { onEvent: undefined })
-  await world.advance(70 * SECOND)
+/** Starts a process that prints its warnings, and waits long enough for it to start or restart the run. */
+async function startWorker(options: ScheduleOptions): Promise<ReturnType<TenantCluster['startWorker']>> {
+  const node = cluster.startWorker(options, { onEvent: undefined })
+  await cluster.advance(70 * SECOND)
   return node
 }
 
 it.each([
-  ['no option', {}, WILL_NOT, 1],
-  ['restartInterrupted', RESTARTS, WILL_START, 2],
-  ['retryFailed', { retryFailed: fixed({ delayMs: SECOND }) }, WILL_START, 2],
-])('with %s, the warning at a shutdown says whether the run starts again', async (_, options, warning, starts) => {
-  await world.advanceUntilSettled((await worker(options)).leases.close())
-  await worker(options)
-  expect([warnings(), world.runs.length]).toEqual([[warning], starts])
+  ['the default options', {}, WILL_NOT_RESTART, 1],
+  ['restartInterrupted', WITH_RESTART, WILL_RESTART, 2],
+  ['retryFailed', { retryFailed: fixed({ delayMs: SECOND }) }, WILL_RESTART, 2],
+])('with %s, the warning at a shutdown says whether the run starts again', async (_, options, warning, startCount) => {
+  const { leases } = await startWorker(options)
+
+  await cluster.advanceUntilSettled(leases.close())
+  await startWorker(options)
+
+  expect(warningsWithCode('RUN_INTERRUPTED')).toEqual([warning])
+  expect(cluster.runs).toHaveLength(startCount)
 })
 
-it('the warning about the third crash of a run announces no restart', async () => {
-  for (let count = 0; count < 4; count++) world.crash(await worker(RESTARTS))
-  expect([warnings(), world.runs.length]).toEqual([[WILL_START, WILL_START, WILL_NOT], 3])
-  expect(warnings('RUN_GIVEN_UP')).toEqual([expect.stringContaining('fence does not stop a repeat')])
+it('the warning about the third crash of a run says that it will not restart', async () => {
+  // Each crash is reported by the next worker, so the third needs a fourth worker.
+  for (let count = 0; count < 4; count++) cluster.crash(await startWorker(WITH_RESTART))
+
+  expect(warningsWithCode('RUN_INTERRUPTED')).toEqual([WILL_RESTART, WILL_RESTART, WILL_NOT_RESTART])
+  expect(cluster.runs).toHaveLength(3)
+  expect(warningsWithCode('RUN_GIVEN_UP')).toEqual([expect.stringContaining('fence does not stop a repeat')])
 })
 
-it('the warning about the third lost lease of a run announces no restart', async () => {
-  await worker({ ...RESTARTS, maxHoldMs: 2 * MINUTE })
-  await world.advance(10 * MINUTE)
-  expect([warnings(), world.runs.length]).toEqual([[WILL_START, WILL_START, WILL_NOT], 3])
+it('the warning about the third lost lease of a run says that it will not restart', async () => {
+  await startWorker({ ...WITH_RESTART, maxHoldMs: 2 * MINUTE })
+
+  await cluster.advance(10 * MINUTE)
+
+  expect(warningsWithCode('RUN_INTERRUPTED')).toEqual([WILL_RESTART, WILL_RESTART, WILL_NOT_RESTART])
+  expect(cluster.runs).toHaveLength(3)
 })
 
-it('the warning about a crash of two days ago announces no restart', async () => {
-  world.crash(await worker(RESTARTS))
-  await world.advance(48 * 60 * MINUTE)
-  await worker(RESTARTS)
-  expect([warnings(), world.runs.length]).toEqual([[WILL_NOT], 1])
+it('the warning about a run that crashed two days ago says that it will not restart', async () => {
+  cluster.crash(await startWorker(WITH_RESTART))
+
+  await cluster.advance(48 * 60 * MINUTE)
+  await startWorker(WITH_RESTART)
+
+  expect(warningsWithCode('RUN_INTERRUPTED')).toEqual([WILL_NOT_RESTART])
+  expect(cluster.runs).toHaveLength(1)
 })
 
 it.each([
-  ['adds', {}, RESTARTS, WILL_NOT],
-  ['removes', RESTARTS, {}, expect.stringContaining('only if another process still has restartInterrupted')],
-])('a release that %s restartInterrupted promises no restart of an earlier crash', async (_, old, next, warning) => {
-  world.crash(await worker(old))
-  await worker(next)
-  expect([warnings(), world.runs.length]).toEqual([[warning], 1])
+  ['adds', {}, WITH_RESTART, WILL_NOT_RESTART],
+  ['removes', WITH_RESTART, {}, expect.stringContaining('only if another process still has restartInterrupted')],
+])(
+  'after a deploy that %s restartInterrupted, the warning about an earlier crash promises no restart',
+  async (_, oldOptions, newOptions, warning) => {
+    cluster.crash(await startWorker(oldOptions))
+
+    await startWorker(newOptions)
+
+    expect(warningsWithCode('RUN_INTERRUPTED')).toEqual([warning])
+    expect(cluster.runs).toHaveLength(1)
+  },
+)
+
+it('the warning about the interrupted run of a removed entry says that it will not restart', async () => {
+  const { leases, refresh } = await startWorker(WITH_RESTART)
+
+  cluster.removeEntries(1)
+  await cluster.advanceUntilSettled(refresh().then(() => leases.close()))
+  await startWorker(WITH_RESTART)
+
+  expect(warningsWithCode('RUN_INTERRUPTED')).toEqual([WILL_NOT_RESTART])
+  expect(cluster.runs).toHaveLength(1)
 })
 
-it('the warning about the run of a removed entry announces no restart', async () => {
-  const { leases, refresh } = await worker(RESTARTS)
-  world.removeEntries(1)
-  await world.advanceUntilSettled(refresh().then(() => leases.close()))
-  await worker(RESTARTS)
-  expect([warnings(), world.runs.length]).toEqual([[WILL_NOT], 1])
-})
+it('the warning about a failed run gives the command to repeat it, and says that a fence does not stop that', async () => {
+  cluster.runMs = SECOND
+  cluster.shouldFail = () => true
 
-it('the warning about a failed run says that a fence does not stop its repeat', async () => {
-  world.runMs = SECOND
-  world.shouldFail = () => true
-  await worker({})
-  expect(warnings('WORK_FAILED')).toEqual([expect.stringMatching(/holdfast run-now .*fence does not stop a repeat/)])
+  await startWorker({})
+
+  expect(warningsWithCode('WORK_FAILED')).toEqual([
+    expect.stringMatching(/holdfast run-now .*fence does not stop a repeat/),
+  ])
 })

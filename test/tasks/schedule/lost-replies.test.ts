@@ -1,30 +1,33 @@
-// Each action of an operator happens once, whichever of its replies is lost. In virtual time.
+// An operator's action takes several store calls. It must take effect exactly once, whichever of their replies is lost,
+// and must not undo what another process does in the meantime. The tests run in virtual time.
 import { describe, expect, it } from 'vitest'
 import { createLeases, type OperatorClient, StoreError } from '../../../src/index.js'
 import type { Fault } from '../../../src/testing/index.js'
 import { MIDNIGHT, untilAborted } from '../cluster.js'
 import { DAY, MINUTE, ObservedCluster, SECOND } from '../health/observed-cluster.js'
 
-const PAST = new Date(MIDNIGHT - DAY)
+const YESTERDAY = new Date(MIDNIGHT - DAY)
 
-class Scene extends ObservedCluster {
-  readonly node = this.start()
-  readonly worker = this.node.leases as OperatorClient
-  runs = 0
-  fails = false
+/** One worker with a daily job. No scheduled run comes due during a test, so every run is a manual one. */
+class DailyJobCluster extends ObservedCluster {
+  readonly workerNode = this.start()
+  readonly worker = this.workerNode.leases as OperatorClient
+  runCount = 0
+  shouldFail = false
   readonly job = this.worker.schedule('job', DAY, () => {
-    this.runs++
-    if (this.fails) throw new Error('broken')
+    this.runCount++
+    if (this.shouldFail) throw new Error('broken')
   })
 
-  async runPast(): Promise<void> {
-    await this.advanceUntilSettled(this.worker.runNow('job', { scheduledFor: PAST }))
+  /** Puts a run for yesterday into the history, without counting it. */
+  async backfillYesterday(): Promise<void> {
+    await this.advanceUntilSettled(this.worker.runNow('job', { scheduledFor: YESTERDAY }))
     await this.advance(SECOND)
-    this.runs = 0
+    this.runCount = 0
   }
 
-  /** Makes the worker read its records, as its poll does. There is no pause to end, so nothing is written. */
-  poll(): Promise<unknown> {
+  /** Makes the worker read its records, as its poll does. There is no pause to end, so `resume` writes nothing. */
+  wakeWorker(): Promise<unknown> {
     return this.worker.resume('job')
   }
 
@@ -33,147 +36,184 @@ class Scene extends ObservedCluster {
   }
 }
 
-interface Case {
-  prepare?(scene: Scene): unknown
-  act(operator: OperatorClient): Promise<unknown>
-  /** What another process does right after the reply was lost. */
-  meanwhile?(scene: Scene): Promise<unknown>
-  /** `other` is the result of `meanwhile`. */
-  check(scene: Scene, result: unknown, other: unknown): unknown
+interface Scenario {
+  prepare?(cluster: DailyJobCluster): unknown
+  action(operator: OperatorClient): Promise<unknown>
+  /** What another process does right after the reply is lost, before the operator can retry. */
+  concurrentAction?(cluster: DailyJobCluster): Promise<unknown>
+  /** `result` is the value or the error of `action`, and `concurrentResult` is the value of `concurrentAction`. */
+  check(cluster: DailyJobCluster, result: unknown, concurrentResult: unknown): unknown
 }
 
-/** Plays the case once for each call that the action makes to the store, and loses that call's reply. */
-async function loseEachReply(fault: Fault, { prepare, act, meanwhile, check }: Case): Promise<void> {
-  for (let lost = 1, calls = 1; lost <= calls; lost++) {
-    const scene = new Scene()
-    await scene.advance(SECOND)
-    await prepare?.(scene)
-    let other: Promise<unknown> | undefined
-    calls = 0
+/** Runs the scenario once for each store call that its action makes, and loses the reply to that call. */
+async function loseEachReply(fault: Fault, { prepare, action, concurrentAction, check }: Scenario): Promise<void> {
+  // The number of calls is not known in advance, so each round counts them for the loop's condition.
+  for (let lostCallNumber = 1, callCount = 1; lostCallNumber <= callCount; lostCallNumber++) {
+    const cluster = new DailyJobCluster()
+    await cluster.advance(SECOND)
+    await prepare?.(cluster)
+
+    let concurrentResult: Promise<unknown> | undefined
+    callCount = 0
     const faults = (): Fault => {
-      if (++calls !== lost) return {}
-      scene.clock.setTimer(1, () => (other = meanwhile?.(scene)))
+      if (++callCount !== lostCallNumber) return {}
+      cluster.clock.setTimer(1, () => (concurrentResult = concurrentAction?.(cluster)))
       return fault
     }
-    const { leases, network } = scene.start({ faults })
+    const { leases, network } = cluster.start({ faults })
     const operator = leases as OperatorClient
-    let result = await scene.advanceUntilSettled(act(operator).catch((error) => error))
+
+    let result = await cluster.advanceUntilSettled(action(operator).catch((error) => error))
     // An action that has failed in a read has changed nothing, so the operator repeats it.
-    if (result instanceof StoreError && network.calls[lost - 1]?.operation === 'inspect')
-      result = await scene.advanceUntilSettled(act(operator))
-    await scene.advance(MINUTE / 2)
-    await check(scene, result, await other)
+    if (result instanceof StoreError && network.calls[lostCallNumber - 1]?.operation === 'inspect')
+      result = await cluster.advanceUntilSettled(action(operator))
+    await cluster.advance(MINUTE / 2)
+
+    await check(cluster, result, await concurrentResult)
   }
 }
 
-const runNow = (options = {}): Case => ({
-  act: (operator) => operator.runNow('job', options),
-  meanwhile: (scene) => scene.poll(),
-  check: ({ runs }, result) => expect([result, runs]).toEqual([true, 1]),
+/** The worker serves the request before the operator retries, so a second request would start a second run. */
+const runNowScenario = (options = {}): Scenario => ({
+  action: (operator) => operator.runNow('job', options),
+  concurrentAction: (cluster) => cluster.wakeWorker(),
+  check({ runCount }, result) {
+    expect(result).toBe(true)
+    expect(runCount).toBe(1)
+  },
 })
 
-const CASES: Record<string, Case> = {
-  'runNow starts one run': runNow(),
-  'runNow starts one run for a past time': runNow({ scheduledFor: PAST }),
-  'runNow repeats a successful time once': { ...runNow({ scheduledFor: PAST }), prepare: (scene) => scene.runPast() },
-  'runNow retries a run once, although it fails again': {
-    ...runNow({ retry: true }),
-    prepare: (scene) => Object.assign(scene, { fails: true }).runPast(),
+const SCENARIOS: Record<string, Scenario> = {
+  'runNow starts one run': runNowScenario(),
+  'runNow backfills a past run once': runNowScenario({ scheduledFor: YESTERDAY }),
+  'runNow repeats a successful run once': {
+    ...runNowScenario({ scheduledFor: YESTERDAY }),
+    prepare: (cluster) => cluster.backfillYesterday(),
   },
-  'runNow starts one run beside a pause': {
-    ...runNow(),
-    meanwhile: ({ worker }) => worker.pause('job'),
+  'runNow retries a failed run once, although it fails again': {
+    ...runNowScenario({ retry: true }),
+    prepare: (cluster) => Object.assign(cluster, { shouldFail: true }).backfillYesterday(),
+  },
+  'runNow starts one run despite a concurrent pause': {
+    ...runNowScenario(),
+    concurrentAction: ({ worker }) => worker.pause('job'),
   },
   'pause does not undo a later resume': {
-    act: (operator) => operator.pause('job'),
-    meanwhile: ({ worker }) => worker.resume('job'),
-    check: async (scene, _, hasResumed) => expect(await scene.isPaused()).toBe(hasResumed !== true),
+    action: (operator) => operator.pause('job'),
+    concurrentAction: ({ worker }) => worker.resume('job'),
+    check: async (cluster, _, hasResumed) => expect(await cluster.isPaused()).toBe(hasResumed !== true),
   },
   'resume does not undo a later pause': {
-    prepare: (scene) => scene.operate('pause'),
-    act: (operator) => operator.resume('job'),
-    meanwhile: ({ worker }) => worker.pause('job'),
-    check: async (scene, _, hasPaused) => expect(await scene.isPaused()).toBe(hasPaused === true),
+    prepare: (cluster) => cluster.operate('pause'),
+    action: (operator) => operator.resume('job'),
+    concurrentAction: ({ worker }) => worker.pause('job'),
+    check: async (cluster, _, hasPaused) => expect(await cluster.isPaused()).toBe(hasPaused === true),
   },
-  'pause keeps a later request': {
-    act: (operator) => operator.pause('job'),
-    meanwhile: ({ worker }) => worker.runNow('job'),
-    check: async (scene, _, other) => expect([await scene.isPaused(), scene.runs]).toEqual([true, other ? 1 : 0]),
+  'pause does not discard a later runNow request': {
+    action: (operator) => operator.pause('job'),
+    concurrentAction: ({ worker }) => worker.runNow('job'),
+    async check(cluster, _, hasRequestedRun) {
+      expect(await cluster.isPaused()).toBe(true)
+      expect(cluster.runCount).toBe(hasRequestedRun ? 1 : 0)
+    },
   },
   'forget deletes the records, at the latest when it is repeated': {
-    prepare: (scene) => scene.advanceUntilSettled(scene.job.stop()),
-    act: (operator) => operator.forget('job'),
-    async check(scene, result) {
-      if (result instanceof StoreError) await scene.operate('forget')
+    prepare: (cluster) => cluster.advanceUntilSettled(cluster.job.stop()),
+    action: (operator) => operator.forget('job'),
+    async check(cluster, result) {
+      if (result instanceof StoreError) await cluster.operate('forget')
       else expect(result).toBe(true)
-      expect(await scene.listKeys()).toEqual([])
+      expect(await cluster.listKeys()).toEqual([])
     },
   },
-  'forget leaves a schedule that is in use': {
-    prepare: (scene) => scene.advance(22 * SECOND), // shortly before the worker's poll
-    act: (operator) => operator.forget('job').catch((error) => (error.code === 'LEASE_HELD' ? 'in use' : error)),
-    meanwhile: (scene) => scene.poll(),
-    check: async (scene, result) => expect([result, (await scene.listKeys()).length]).toEqual(['in use', 2]),
-  },
-  'revoke spares the next holder': {
-    async prepare(scene) {
-      for (const { leases } of [scene.start(), scene.start()]) leases.elect('mailer', untilAborted)
-      await scene.advance(SECOND)
+  'forget keeps the records of a schedule that is in use': {
+    prepare: (cluster) => cluster.advance(22 * SECOND), // until shortly before the worker's poll at 25 s
+    action: (operator) => operator.forget('job').catch((error) => (error.code === 'LEASE_HELD' ? 'in use' : error)),
+    concurrentAction: (cluster) => cluster.wakeWorker(),
+    async check(cluster, result) {
+      expect(result).toBe('in use')
+      expect(await cluster.listKeys()).toHaveLength(2) // the progress record and the control record
     },
-    act: (operator) => operator.revoke('mailer', { force: true }),
-    check: (scene) => expect(scene.events('lost')).toHaveLength(1),
+  },
+  'revoke does not also revoke the next holder': {
+    async prepare(cluster) {
+      for (const { leases } of [cluster.start(), cluster.start()]) leases.elect('mailer', untilAborted)
+      await cluster.advance(SECOND)
+    },
+    action: (operator) => operator.revoke('mailer', { force: true }),
+    check: (cluster) => expect(cluster.events('lost')).toHaveLength(1),
   },
 }
 
 describe.each<[string, Fault]>([
   ['never arrives', { dropAfter: true }],
-  ['is cut off with an error', { dropAfter: 'error' }],
+  ['is replaced by a network error', { dropAfter: 'error' }],
 ])('if any one reply %s', (_, fault) => {
-  it.each(Object.entries(CASES))('%s', (_, each) => loseEachReply(fault, each))
+  it.each(Object.entries(SCENARIOS))('%s', (_, scenario) => loseEachReply(fault, scenario))
 })
 
-it('runNow writes a lost request again, although its time has had a manual run before', async () => {
-  const scene = new Scene()
-  await scene.runPast()
-  const { leases, network } = scene.start()
+it('runNow writes a lost request again, although an earlier manual run for that time is in the history', async () => {
+  const cluster = new DailyJobCluster()
+  await cluster.backfillYesterday()
+
+  // The write never reaches the store. A pause then changes the record, so `runNow` must consult the history to see
+  // whether its request has been served.
+  const { leases, network } = cluster.start()
   network.next('acquire', { dropBefore: true })
-  const requested = (leases as OperatorClient).runNow('job', { scheduledFor: PAST })
-  await scene.advance(100)
-  await scene.operate('pause')
-  await scene.advance(MINUTE)
-  expect([await requested, scene.runs]).toEqual([true, 1])
+  const runNowResult = (leases as OperatorClient).runNow('job', { scheduledFor: YESTERDAY })
+  await cluster.advance(100)
+  await cluster.operate('pause')
+  await cluster.advance(MINUTE)
+
+  expect(await runNowResult).toBe(true)
+  expect(cluster.runCount).toBe(1)
 })
 
 it('pause writes again if the store has lost the record since the first write', async () => {
-  const scene = new Scene()
-  await scene.advance(SECOND)
-  for (const action of ['pause', 'resume'] as const) await scene.operate(action)
-  const { leases, network } = scene.start()
+  const cluster = new DailyJobCluster()
+  await cluster.advance(SECOND)
+  for (const action of ['pause', 'resume'] as const) await cluster.operate(action)
+
+  // The write is applied, but its reply is lost. Before the retry, a forced revoke deletes the control record.
+  const { leases, network } = cluster.start()
   network.next('acquire', { dropAfter: true })
-  const paused = (leases as OperatorClient).pause('job')
-  await scene.advance(100)
-  await scene.store.revoke('job#ctrl', { force: true })
-  expect([await scene.advanceUntilSettled(paused), await scene.isPaused()]).toEqual([true, true])
+  const pauseResult = (leases as OperatorClient).pause('job')
+  await cluster.advance(100)
+  await cluster.store.revoke('job#ctrl', { force: true })
+
+  expect(await cluster.advanceUntilSettled(pauseResult)).toBe(true)
+  expect(await cluster.isPaused()).toBe(true)
 })
 
 it("runNow returns false if another operator's request for that time is pending while its run starts", async () => {
-  const scene = new Scene()
-  await scene.advance(SECOND)
-  const { leases, network } = scene.start()
-  network.next('acquire', { delayBeforeMs: 100 })
-  // The worker writes the request, takes the lease, records the start, and is slow to remove the request.
-  scene.node.network.next('acquire', {}, {}, {}, { delayBeforeMs: 500 })
-  const calls = [leases as OperatorClient, scene.worker].map((each) => each.runNow('job', { scheduledFor: PAST }))
-  expect(await scene.advanceUntilSettled(Promise.all(calls))).toEqual([false, true])
+  const cluster = new DailyJobCluster()
+  await cluster.advance(SECOND)
+
+  // Both clients request the same run, but the write of the slow one arrives 100 ms late. By then, the worker has
+  // written its request, taken the lease and recorded the start. Its fourth write, which removes the request,
+  // is delayed.
+  const slowOperator = cluster.start()
+  slowOperator.network.next('acquire', { delayBeforeMs: 100 })
+  cluster.workerNode.network.next('acquire', {}, {}, {}, { delayBeforeMs: 500 })
+  const calls = [slowOperator.leases as OperatorClient, cluster.worker].map((client) =>
+    client.runNow('job', { scheduledFor: YESTERDAY }),
+  )
+
+  expect(await cluster.advanceUntilSettled(Promise.all(calls))).toEqual([false, true])
 })
 
 it('pause works after an earlier resume if its first read misses the record, as on a quorum during a write', async () => {
-  const scene = new Scene()
-  await scene.advance(SECOND)
-  for (const action of ['pause', 'resume'] as const) await scene.operate(action)
-  await scene.advance(SECOND)
-  let reads = 0
-  const inspect = async (key: string) => (key === 'job#ctrl' && ++reads === 1 ? null : scene.store.inspect(key))
-  const operator = createLeases({ store: { ...scene.store, inspect }, clock: scene.clock })
-  expect([await scene.advanceUntilSettled(operator.pause('job')), await scene.isPaused()]).toEqual([true, true])
+  const cluster = new DailyJobCluster()
+  await cluster.advance(SECOND)
+  for (const action of ['pause', 'resume'] as const) await cluster.operate(action)
+  await cluster.advance(SECOND)
+
+  // Only the second read shows the earlier resume, which `pause` must not mistake for a concurrent one.
+  let controlReads = 0
+  const inspect = async (key: string) =>
+    key === 'job#ctrl' && ++controlReads === 1 ? null : cluster.store.inspect(key)
+  const operator = createLeases({ store: { ...cluster.store, inspect }, clock: cluster.clock })
+
+  expect(await cluster.advanceUntilSettled(operator.pause('job'))).toBe(true)
+  expect(await cluster.isPaused()).toBe(true)
 })

@@ -1,4 +1,5 @@
-// A schedule for each of 1,000 tenants, all due at once, on real servers.
+// One client has a schedule for each of 1,000 tenants, and all are due at the same time. On real databases, every job
+// must run without a failure.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -18,37 +19,47 @@ import { waitUntil } from '../../servers/waiting.js'
 
 const TENANTS = 1_000
 
-/** Stores the records of jobs that are due. Returns the function that starts them, and waits for their runs. */
-async function dueJobs(store: LeaseStore, options: Partial<ClientOptions> = {}) {
+/** Stores progress records that make every job due. Returns a function that starts the jobs and awaits their runs. */
+async function prepareDueJobs(store: LeaseStore, options: Partial<ClientOptions> = {}) {
   const events: LeaseEvent[] = []
+  const eventsOfType = (...types: LeaseEvent['type'][]) => events.filter(({ type }) => types.includes(type))
   const leases = createLeases({ store, onEvent: (event) => void events.push(event), ...options })
   onTestFinished(() => leases.close())
+
+  // Each job has one scheduled run, a second ago. Its record says that an earlier process stopped just before that.
   const dueMs = Date.now() - 1_000
-  const names = Array.from({ length: TENANTS }, (_, n) => `report:${n}`)
-  const missed = { claim: 'earlier', holder: 'earlier', ttlMs: 86_400_000, meta: { last: dueMs - 1 } }
-  await Promise.all(names.map((name) => store.acquire({ ...missed, key: `${name}#last` }, { timeoutMs: 60_000 })))
-  const once = { nextRun: (after: Date) => (after.getTime() < dueMs ? new Date(dueMs) : null) }
-  const eventsOf = (...wanted: LeaseEvent['type'][]) => events.filter(({ type }) => wanted.includes(type))
+  const timetable = { nextRun: (after: Date) => (after.getTime() < dueMs ? new Date(dueMs) : null) }
+  const names = Array.from({ length: TENANTS }, (_, tenant) => `report:${tenant}`)
+  const progress = { claim: 'earlier', holder: 'earlier', ttlMs: 86_400_000, meta: { last: dueMs - 1 } }
+  await Promise.all(names.map((name) => store.acquire({ ...progress, key: `${name}#last` }, { timeoutMs: 60_000 })))
+
   return async () => {
     let runs = 0
-    for (const name of names) leases.schedule(name, once, () => runs++)
-    await waitUntil('all runs have ended', () => eventsOf('released', 'release-failed').length >= TENANTS, 90_000)
-    return { runs, failures: eventsOf('work-failed', 'release-failed').slice(0, 3) }
+    for (const name of names) leases.schedule(name, timetable, () => runs++)
+    await waitUntil('all runs have ended', () => eventsOfType('released', 'release-failed').length >= TENANTS, 90_000)
+    // Three failures are enough for a readable report.
+    return { runs, failures: eventsOfType('work-failed', 'release-failed').slice(0, 3) }
   }
 }
 
-it('1,000 schedules that are due at once share their statements on Postgres, and fail nowhere', async () => {
+it('on Postgres, 1,000 schedules that are due together all run, with fewer than 200 statements', async () => {
   const server = await PostgresServer.start()
   onTestFinished(() => server.stop())
   const pool = new pg.Pool({ connectionString: server.url }).on('error', () => {})
   onTestFinished(() => pool.end())
-  // The store's timers never fire early, so a busy machine does not split its batches.
-  const patient = { ...systemClock, setTimer: (ms: number, fn: () => void) => systemClock.setTimer(ms + 60_000, fn) }
-  const runAll = await dueJobs(postgresStore(pool, { clock: patient }), { ttlMs: 300_000, callTimeoutMs: 30_000 })
-  const statements = vi.spyOn(pg.Client.prototype, 'query')
+
+  // The store's timers fire a minute late, so that they do not split its batches on a busy machine.
+  const lateTimerClock = {
+    ...systemClock,
+    setTimer: (ms: number, fire: () => void) => systemClock.setTimer(ms + 60_000, fire),
+  }
+  const store = postgresStore(pool, { clock: lateTimerClock })
+  const runAll = await prepareDueJobs(store, { ttlMs: 300_000, callTimeoutMs: 30_000 })
+  const querySpy = vi.spyOn(pg.Client.prototype, 'query')
+
   expect(await runAll()).toEqual({ runs: TENANTS, failures: [] })
-  expect(statements.mock.calls.length).toBeGreaterThan(5)
-  expect(statements.mock.calls.length).toBeLessThan(200) // Without batches, each job needs several.
+  expect(querySpy.mock.calls.length).toBeGreaterThan(5) // The spy does see the store's statements.
+  expect(querySpy.mock.calls.length).toBeLessThan(200) // Without batches, each job needs several.
 })
 
 const OTHER_STORES: Record<string, () => Promise<LeaseStore>> = {
@@ -74,9 +85,10 @@ const OTHER_STORES: Record<string, () => Promise<LeaseStore>> = {
 }
 
 it.each(Object.entries(OTHER_STORES))(
-  '1,000 schedules that are due at once fail nowhere on %s, with the default options',
-  async (_, open) => {
-    const runAll = await dueJobs(await open())
+  'on %s, 1,000 schedules that are due together all run without a failure, with the default options',
+  async (_, createStore) => {
+    const runAll = await prepareDueJobs(await createStore())
+
     expect(await runAll()).toEqual({ runs: TENANTS, failures: [] })
   },
 )

@@ -1,38 +1,48 @@
-// `nextTimes`, and timetables whose `nextRun` misbehaves.
+// `nextTimes` validates a schedule and previews its run times. The last tests cover how `schedule` copes with a custom
+// timetable whose `nextRun` throws or returns undefined.
 import { Cron } from 'croner'
 import { expect, it } from 'vitest'
 import { nextTimes, type Schedule } from '../../../src/index.js'
 import { MIDNIGHT } from '../cluster.js'
 import { MINUTE, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
 
+/** The day before daylight saving time begins in Europe. */
 const after = new Date('2026-03-28T00:00:00Z')
-const textsOf = (times: Date[]) => times.map((time) => time.toISOString().slice(5, 16))
+/** The farthest that a valid `Date` can be from 1970, in either direction. */
+const DATE_RANGE_MS = 8.64e15
 
-it('nextTimes follows the time zone through daylight saving', () => {
+const formatUtc = (times: Date[]) => times.map((time) => time.toISOString().slice(5, 16))
+
+it('nextTimes keeps the local time of a pattern across a daylight saving change', () => {
   const times = nextTimes({ cron: '0 9 * * *', timezone: 'Europe/Berlin' }, { count: 3, after })
-  expect(textsOf(times)).toEqual(['03-28T08:00', '03-29T07:00', '03-30T07:00'])
+
+  expect(formatUtc(times)).toEqual(['03-28T08:00', '03-29T07:00', '03-30T07:00'])
 })
 
-it('nextTimes takes intervals, excludes the time `after`, and ends with a timetable', () => {
-  expect(textsOf(nextTimes(MINUTE, { count: 2, after }))).toEqual(['03-28T00:01', '03-28T00:02'])
-  const only = new Date('2026-04-01T00:00:00Z')
-  expect(nextTimes({ nextRun: (time) => (time < only ? only : null) }, { count: 5, after })).toEqual([only])
+it('nextTimes accepts an interval, excludes `after` itself, and returns fewer times if a timetable ends', () => {
+  expect(formatUtc(nextTimes(MINUTE, { count: 2, after }))).toEqual(['03-28T00:01', '03-28T00:02'])
+
+  const onlyTime = new Date('2026-04-01T00:00:00Z')
+  const timetable = { nextRun: (time: Date) => (time < onlyTime ? onlyTime : null) }
+  expect(nextTimes(timetable, { count: 5, after })).toEqual([onlyTime])
 })
 
-it('nextTimes takes a null time zone for none, as a list does', () => {
-  expect(textsOf(nextTimes({ cron: '0 9 * * *', timezone: null }, { after }))).toEqual(['03-28T09:00'])
+it('nextTimes uses UTC if the time zone is null, as scheduleEach does', () => {
+  expect(formatUtc(nextTimes({ cron: '0 9 * * *', timezone: null }, { after }))).toEqual(['03-28T09:00'])
 })
 
-it('nextTimes returns the one next time by default', () => {
-  const before = Date.now()
-  const times = nextTimes('* * * * *').map((time) => time.getTime())
-  expect(times).toEqual([expect.toSatisfy((time: number) => time > before && time <= Date.now() + MINUTE)])
+it('by default, nextTimes returns only the first time after the present', () => {
+  const beforeMs = Date.now()
+
+  const timesMs = nextTimes('* * * * *').map((time) => time.getTime())
+
+  expect(timesMs).toEqual([expect.toSatisfy((timeMs: number) => timeMs > beforeMs && timeMs <= Date.now() + MINUTE)])
 })
 
 it.each<Schedule>(['61 * * * *', '0 0 30 2 *', { cron: '0 3 * * *', timezone: 'Mars/Olympus' }, 0, null as never])(
-  'nextTimes throws what schedule throws for %j',
+  'nextTimes throws the same error as schedule for %j',
   (when) => {
-    const errorOf = (call: () => unknown) => {
+    const catchError = (call: () => unknown) => {
       try {
         call()
       } catch (error) {
@@ -40,9 +50,11 @@ it.each<Schedule>(['61 * * * *', '0 0 30 2 *', { cron: '0 3 * * *', timezone: 'M
       }
       return expect.unreachable()
     }
-    expect(errorOf(() => nextTimes(when))).toEqual(
-      errorOf(() => new ObservedCluster().start().leases.schedule('job', when, () => {})),
-    )
+
+    const nextTimesError = catchError(() => nextTimes(when))
+    const scheduleError = catchError(() => new ObservedCluster().start().leases.schedule('job', when, () => {}))
+
+    expect(nextTimesError).toEqual(scheduleError)
   },
 )
 
@@ -51,20 +63,21 @@ it.each([
   { count: 1_001 },
   { after: '2026-01-01' },
   { after: new Date(Number.NaN) },
-  { cout: 3 },
+  { cout: 3 }, // misspelled
   { strict: 'yes' },
 ])('nextTimes rejects the options %j', (options) =>
   expect(() => nextTimes('@daily', options as never)).toThrow(/^(count|after|cout|strict) /),
 )
 
-it('nextTimes rejects an unknown column', () => {
+it('nextTimes rejects a misspelled column, and suggests the right name', () => {
   expect(() => nextTimes({ everyMs: MINUTE, startAt: after } as never)).toThrow(/use startsAt/)
 })
 
-function warningsOf(when: Schedule): string[] {
-  const world = new ObservedCluster()
-  world.start().leases.schedule('job', when, () => {})
-  return world.events('schedule-misconfigured').map(({ problem }) => problem)
+/** Calls `schedule`, and returns the problems that it reports with `schedule-misconfigured` events. */
+function problemsReportedFor(when: Schedule): string[] {
+  const cluster = new ObservedCluster()
+  cluster.start().leases.schedule('job', when, () => {})
+  return cluster.events('schedule-misconfigured').map(({ problem }) => problem)
 }
 
 it.each<[Schedule, string, RegExp]>([
@@ -74,9 +87,10 @@ it.each<[Schedule, string, RegExp]>([
   ['* /5 * * * *', 'cron', /the space in "\* \/5" makes six fields/],
   ['CRON_TZ=Asia/Tokyo 0 *\t /2 * * *', 'cron', /Remove the space, or write "\* \*\/2"/],
   [new Cron('0 3 * * *', { maxRuns: 1 }), 'when', /maxRuns/],
-])('only with strict, nextTimes rejects a schedule of which schedule warns (%#)', (when, option, problem) => {
-  expect(warningsOf(when)).toEqual([expect.stringMatching(problem)])
+])('if schedule warns about a likely mistake, nextTimes rejects it only with strict (%#)', (when, option, problem) => {
+  expect(problemsReportedFor(when)).toEqual([expect.stringMatching(problem)])
   expect(nextTimes(when)).toHaveLength(1)
+
   const error = { code: 'INVALID_ARGUMENT', option, message: expect.stringMatching(problem) }
   expect(() => nextTimes(when, { strict: true })).toThrow(expect.objectContaining(error))
 })
@@ -89,81 +103,98 @@ it.each<Schedule>([
   '* * * * * *',
   'TZ=CET @daily',
   MINUTE,
-])('with strict, nextTimes accepts %j, of which schedule does not warn', (when) => {
-  expect(warningsOf(when)).toEqual([])
+])('schedule does not warn about %j, and nextTimes accepts it with strict', (when) => {
+  expect(problemsReportedFor(when)).toEqual([])
   expect(nextTimes(when, { after, strict: true })).toEqual(nextTimes(when, { after }))
 })
 
-it('with strict, nextTimes ignores the zone of an interval', () => {
+it('with strict, nextTimes ignores the time zone of an interval', () => {
   expect(nextTimes({ everyMs: MINUTE, timezone: 'BST' }, { strict: true })).toHaveLength(1)
 })
 
-it('with strict, nextTimes rejects an offset as the zone on every version of Node', () => {
+it('with strict, nextTimes rejects a UTC offset as the time zone, on every version of Node', () => {
   expect(() => nextTimes({ cron: '@daily', timezone: '+02:00' }, { strict: true })).toThrow(/^timezone /)
 })
 
-it('a pattern that never matches in its zone is rejected by nextTimes, and schedule warns of it', () => {
+it('nextTimes rejects a pattern that never matches in its time zone, and schedule warns about it', () => {
+  // Berlin skips the hour from 02:00 on the last Sunday of March.
   const when = { cron: '* * 2 * 3 0L', timezone: 'Europe/Berlin' }
+
   expect(() => nextTimes(when)).toThrow(/^cron is invalid: no date matches the pattern in Europe\/Berlin/)
-  expect(warningsOf(when)).toEqual([expect.stringMatching(/daylight saving skips all its times/)])
+  expect(problemsReportedFor(when)).toEqual([expect.stringMatching(/daylight saving skips all its times/)])
 })
 
-it('nextTimes returns no times after the year 9999, and does not blame the pattern', () => {
-  for (const time of [8.64e15, Date.UTC(9999, 11, 31, 12)])
-    expect(nextTimes('@daily', { after: new Date(time) })).toEqual([])
+it('nextTimes returns no times after the year 9999, and does not reject the pattern for that', () => {
+  for (const afterMs of [DATE_RANGE_MS, Date.UTC(9999, 11, 31, 12)])
+    expect(nextTimes('@daily', { after: new Date(afterMs) })).toEqual([])
 })
 
-it('nextTimes takes the earliest valid Date as `after`', () => {
-  expect(nextTimes('@hourly', { after: new Date(-8.64e15) })).toEqual([new Date(-8.64e15 + 60 * MINUTE)])
+it('nextTimes accepts the earliest valid Date as `after`', () => {
+  expect(nextTimes('@hourly', { after: new Date(-DATE_RANGE_MS) })).toEqual([new Date(-DATE_RANGE_MS + 60 * MINUTE)])
 })
 
-/** A job that runs every minute, and whose `nextRun` throws while `state.isBroken`. */
-function jobWith(work: (state: { isBroken: boolean }, markDone: () => void) => void) {
-  const world = new ObservedCluster()
-  const node = world.start()
-  const state = { isBroken: false }
-  const minutes: number[] = []
+/**
+ * Starts a job that runs for a second every minute, and calls `onRunEnd` as its last step. Its `nextRun` throws while
+ * `calendar.isBroken` is set.
+ */
+function startJobWithBreakableCalendar(onRunEnd: (markDone: () => void) => void = () => {}) {
+  const cluster = new ObservedCluster()
+  const node = cluster.start()
+  const calendar = { isBroken: false }
   const nextRun = (time: Date) => {
-    if (state.isBroken) throw new Error('no calendar')
+    if (calendar.isBroken) throw new Error('no calendar')
     return new Date((Math.floor(time.getTime() / MINUTE) + 1) * MINUTE)
   }
+
+  const scheduledMinutes: number[] = []
   node.leases.schedule('job', { nextRun }, { restartInterrupted: true }, async ({ scheduledFor, markDone }) => {
-    minutes.push(scheduledFor.getUTCMinutes())
+    scheduledMinutes.push(scheduledFor.getUTCMinutes())
     await sleepOn(node, SECOND)
-    work(state, markDone)
+    onRunEnd(markDone)
   })
-  return { world, state, minutes }
+  return { cluster, calendar, scheduledMinutes }
 }
 
-it('a nextRun that throws while the job waits is reported, and the schedule goes on', async () => {
-  const { world, state, minutes } = jobWith(() => {})
-  await world.advanceTo(1.5 * MINUTE)
-  state.isBroken = true
-  await world.advanceTo(2 * MINUTE + 2 * SECOND)
-  state.isBroken = false
-  await world.advanceTo(3.5 * MINUTE)
-  expect(minutes).toEqual([1, 2, 3])
-  expect(world.events('work-failed')[0]).toMatchObject({ cause: { message: 'no calendar' }, retryInMs: SECOND })
+it('a nextRun that throws between runs is reported, and no run is missed once it recovers', async () => {
+  const { cluster, calendar, scheduledMinutes } = startJobWithBreakableCalendar()
+  await cluster.advanceTo(1.5 * MINUTE)
+
+  calendar.isBroken = true
+  await cluster.advanceTo(2 * MINUTE + 2 * SECOND)
+  calendar.isBroken = false
+  await cluster.advanceTo(3.5 * MINUTE)
+
+  expect(scheduledMinutes).toEqual([1, 2, 3])
+  expect(cluster.events('work-failed')[0]).toMatchObject({ cause: { message: 'no calendar' }, retryInMs: SECOND })
 })
 
-it.each([false, true])('a nextRun that throws as a run ends does not repeat the run (markDone: %s)', async (marks) => {
-  const { world, state, minutes } = jobWith((each, markDone) => {
-    each.isBroken = minutes.length === 1
-    if (marks) markDone()
-  })
-  await world.advanceTo(1.5 * MINUTE)
-  state.isBroken = false
-  await world.advanceTo(2.5 * MINUTE)
-  expect([minutes, world.events('run-interrupted')]).toEqual([[1, 2], []])
-  expect((await world.readTaskStatus('schedule')).runs.map(({ outcome }) => outcome)).toEqual(['ok', 'ok'])
-})
+it.each([false, true])(
+  'a run is recorded as successful and not repeated if nextRun throws as it ends (markDone: %s)',
+  async (callsMarkDone) => {
+    const { cluster, calendar, scheduledMinutes } = startJobWithBreakableCalendar((markDone) => {
+      calendar.isBroken = scheduledMinutes.length === 1
+      if (callsMarkDone) markDone()
+    })
 
-it('a nextRun that returns undefined after its last date runs that date', async () => {
-  const world = new ObservedCluster()
+    await cluster.advanceTo(1.5 * MINUTE)
+    calendar.isBroken = false
+    await cluster.advanceTo(2.5 * MINUTE)
+
+    expect(scheduledMinutes).toEqual([1, 2])
+    expect(cluster.events('run-interrupted')).toEqual([])
+    expect((await cluster.readTaskStatus('schedule')).runs.map(({ outcome }) => outcome)).toEqual(['ok', 'ok'])
+  },
+)
+
+it('a timetable that ends by returning undefined instead of null runs all its dates without an error', async () => {
+  const cluster = new ObservedCluster()
   const dates = [1, 2].map((minute) => new Date(MIDNIGHT + minute * MINUTE))
-  const runs: Date[] = []
   const timetable = { nextRun: (time: Date) => dates.find((date) => date > time) as Date }
-  world.start().leases.schedule('job', timetable, ({ scheduledFor }) => runs.push(scheduledFor))
-  await world.advanceTo(5 * MINUTE)
-  expect([runs, world.events('work-failed')]).toEqual([dates, []])
+  const runs: Date[] = []
+  cluster.start().leases.schedule('job', timetable, ({ scheduledFor }) => runs.push(scheduledFor))
+
+  await cluster.advanceTo(5 * MINUTE)
+
+  expect(runs).toEqual(dates)
+  expect(cluster.events('work-failed')).toEqual([])
 })
