@@ -308,9 +308,10 @@ describe('the next scheduled run', () => {
   it('nine failed attempts delay the next run by one second, as a single failure does', async () => {
     startWorker(retryEvery(SECOND, 9))
 
-    await cluster.advanceTo(19 * MINUTE)
-    await cluster.advanceTo(20 * MINUTE + 2 * SECOND)
+    await cluster.advanceTo(20 * MINUTE + 900)
+    expect(starts).toHaveLength(9)
 
+    await cluster.advanceTo(20 * MINUTE + 2 * SECOND)
     expect(starts[9]).toBe('20@20')
   })
 })
