@@ -20,11 +20,11 @@ const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
   'crash-loop': 6_000,
   'full-server': 6_000,
   'silent-member': 6_000,
-  'changed-code': LONG_TTL_MS,
-  neighbours: LONG_TTL_MS,
+  'changed-options': LONG_TTL_MS,
+  'two-tenants': LONG_TTL_MS,
   'rolling-deploy': LONG_TTL_MS,
-  'short-lives': LONG_TTL_MS,
-  'ten-times': LONG_TTL_MS,
+  'short-lived-processes': LONG_TTL_MS,
+  'tenfold-keys': LONG_TTL_MS,
   'wrong-clock': LONG_TTL_MS,
 }
 

@@ -4,14 +4,14 @@ import type pg from 'pg'
 
 export type EventName =
   | 'rolling-deploy'
-  | 'changed-code'
+  | 'changed-options'
   | 'crash-loop'
   | 'hung-work'
-  | 'short-lives'
+  | 'short-lived-processes'
   | 'server-restart'
   | 'planned-failover'
   | 'failover-at-one-address'
-  | 'silent-connection'
+  | 'half-open-connections'
   | 'slow-server'
   | 'silent-member'
   | 'migration'
@@ -20,12 +20,12 @@ export type EventName =
   | 'changed-credentials'
   | 'busy-database'
   | 'outage-under-load'
-  | 'neighbours'
+  | 'two-tenants'
   | 'wrong-clock'
-  | 'ten-times'
+  | 'tenfold-keys'
 
 /** The events after which the open connections to the store's server are useless, while new ones work. */
-export const STALE_CONNECTION_EVENTS: readonly EventName[] = ['failover-at-one-address', 'silent-connection']
+export const STALE_CONNECTION_EVENTS: readonly EventName[] = ['failover-at-one-address', 'half-open-connections']
 
 /** The events that kill a process in the middle of its work. */
 export const PROCESS_KILL_EVENTS: readonly EventName[] = ['crash-loop', 'hung-work']

@@ -22,7 +22,7 @@ export const STORE_FAULT_EVENTS = [
   'server-restart',
   'planned-failover',
   'failover-at-one-address',
-  'silent-connection',
+  'half-open-connections',
   'slow-server',
   'migration',
   'restored-backup',

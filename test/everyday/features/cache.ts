@@ -32,7 +32,7 @@ export default {
         return { may: ['HOLDFAST_CACHE_FULL', DOWN, DELAYED] }
       case 'planned-failover':
       case 'failover-at-one-address':
-      case 'silent-connection':
+      case 'half-open-connections':
       case 'slow-server':
         return { may: [DOWN, DELAYED] }
       default:

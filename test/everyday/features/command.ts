@@ -8,7 +8,7 @@ const OUTAGES: readonly EventName[] = [
   'server-restart',
   'planned-failover',
   'failover-at-one-address',
-  'silent-connection',
+  'half-open-connections',
   'slow-server',
   'migration',
   'full-server',
@@ -21,7 +21,7 @@ export default {
   runsIn: ({ event, store }) =>
     store === 'redis' ||
     store === 'quorum' ||
-    (store === 'postgres' && ['migration', 'busy-database', 'short-lives'].includes(event)),
+    (store === 'postgres' && ['migration', 'busy-database', 'short-lived-processes'].includes(event)),
 
   jobs: ['backup'],
 

@@ -23,8 +23,8 @@ export default {
       // A transaction of three slow round trips keeps the next holder waiting for over 5 seconds.
       ...(scene.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
       // The server keeps the transaction of a half-open connection, until the next holder or a time limit ends it.
-      ...(scene.event === 'silent-connection' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
-      ...(scene.event === 'silent-connection' ? ['HOLDFAST_COMMIT_OVERDUE', 'HOLDFAST_FENCE_OVERDUE'] : []),
+      ...(scene.event === 'half-open-connections' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
+      ...(scene.event === 'half-open-connections' ? ['HOLDFAST_COMMIT_OVERDUE', 'HOLDFAST_FENCE_OVERDUE'] : []),
       // MongoDB keeps the open transaction of a killed process until its time limit.
       ...(PROCESS_KILL_EVENTS.includes(scene.event) && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
     ],

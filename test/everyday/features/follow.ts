@@ -8,7 +8,7 @@ const REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
 const CACHE_TROUBLE = ['HOLDFAST_CACHE_DOWN', 'HOLDFAST_LOAD_FAILED']
 
 /** While no follower can read, a cache in Redis serves old values. */
-const OUTAGES: EventName[] = ['server-restart', 'silent-connection', 'slow-server', 'busy-database', 'hung-work']
+const OUTAGES: EventName[] = ['server-restart', 'half-open-connections', 'slow-server', 'busy-database', 'hung-work']
 
 export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
@@ -37,7 +37,7 @@ export default {
         return { must: store === 'postgres' ? [FAILING] : [], may: [LOST, FAILING, ...CACHE_TROUBLE] }
       case 'planned-failover':
       case 'failover-at-one-address':
-      case 'silent-connection':
+      case 'half-open-connections':
       case 'restored-backup':
       case 'full-server':
         return { may: [LOST, FAILING, ...CACHE_TROUBLE] }
@@ -46,7 +46,7 @@ export default {
         return { may: [FAILING, ...CACHE_TROUBLE] }
       // The follower shares the application's pool.
       case 'busy-database':
-      case 'ten-times':
+      case 'tenfold-keys':
         return { may: [FAILING] }
       default:
         return {}

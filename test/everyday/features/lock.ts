@@ -22,7 +22,7 @@ export default {
       case 'slow-server':
       case 'restored-backup':
         return { may: [LOST, FAILING] }
-      case 'silent-connection':
+      case 'half-open-connections':
         // The clients of Redis and NATS have one connection, and replace it only after more than a TTL.
         return store === 'redis' || store === 'nats' ? { must: [LOST], may: [FAILING] } : { may: [LOST, FAILING] }
       case 'silent-member':

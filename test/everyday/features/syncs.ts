@@ -39,7 +39,7 @@ export default {
   runsIn({ store, event }) {
     // On a small machine, MongoDB is too slow for a further attempt within two seconds if it has three members, or ten
     // times the keys of the other features.
-    if (store === 'mongodb') return !['silent-member', 'ten-times'].includes(event) && !event.includes('failover')
+    if (store === 'mongodb') return !['silent-member', 'tenfold-keys'].includes(event) && !event.includes('failover')
     // The other stores have a limit of 1, and take long over each run, so they join only two events of the soak.
     return ['postgres', 'redis', 'mysql'].includes(store) || ['rolling-deploy', 'crash-loop'].includes(event)
   },

@@ -34,7 +34,7 @@ export default {
         return { must: ['HOLDFAST_TABLES_REPAIRED'], may: [FAILED] }
       case 'planned-failover':
       case 'failover-at-one-address':
-      case 'silent-connection':
+      case 'half-open-connections':
       case 'slow-server':
       case 'restored-backup':
         return { may: [FAILED] }

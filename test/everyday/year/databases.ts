@@ -1,4 +1,4 @@
-// The databases of `a-year.test.ts`. Each finds its tables or keys in its own catalog, so new ones are counted too.
+// The databases of `storage-growth.test.ts`. Each finds its tables or keys in its own catalog, so new ones are counted too.
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import type { RowDataPacket } from 'mysql2/promise'

@@ -2,7 +2,7 @@
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-defineEventTests('silent-connection', 'work resumes on new connections', USUAL_STORES, async (stage) => {
+defineEventTests('half-open-connections', 'work resumes on new connections', USUAL_STORES, async (stage) => {
   const both = await stage.startTwo()
   stage.address.silence()
   await stage.expectProgressInAll(both)

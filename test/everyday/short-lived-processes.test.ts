@@ -6,7 +6,7 @@ import { nowMs } from './feature.js'
 import { selectStores } from './stores.js'
 
 defineEventTests(
-  'short-lives',
+  'short-lived-processes',
   'processes that make one call each get the work done',
   selectStores(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
   async (stage) => {
@@ -20,7 +20,7 @@ defineEventTests(
 
 defineFeatureEventTests(
   'lock',
-  'short-lives',
+  'short-lived-processes',
   'a single attempt gets the key of a holder that crashed two ttls ago, and skips a holder that lives',
   selectStores(['nats', 'kubernetes'], ['postgres', 'redis', 'mysql', 'mongodb', 'etcd']),
   async (stage) => {

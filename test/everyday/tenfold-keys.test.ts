@@ -19,7 +19,7 @@ async function bytesPerWork(stage: Deployment, scale: number): Promise<number> {
 }
 
 defineEventTests(
-  'ten-times',
+  'tenfold-keys',
   'a piece of work costs about the same with ten times the keys',
   USUAL_STORES,
   async (stage) => {

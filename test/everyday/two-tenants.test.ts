@@ -2,7 +2,7 @@
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-defineEventTests('neighbours', 'two tenants with the same names both work', USUAL_STORES, async (stage) => {
+defineEventTests('two-tenants', 'two tenants with the same names both work', USUAL_STORES, async (stage) => {
   await Promise.all([stage.startTwo(), stage.start({ tenant: 'blog' })])
   await stage.expectProgress('blog')
 })
