@@ -11,18 +11,18 @@ defineEventTests(
   'busy-database',
   'work goes on beside a long transaction and a full pool',
   USUAL_STORES,
-  async (stage) => {
-    const [first] = await stage.startTwo()
-    const long = await stage.pool.connect()
+  async (deployment) => {
+    const [first] = await deployment.startTwo()
+    const long = await deployment.pool.connect()
     try {
       await long.query('begin isolation level repeatable read; select txid_current()')
       for (const { tablename } of (await long.query(TABLES)).rows) {
         await long.query(`select * from ${tablename} order by 1 limit 1 for update`)
       }
       const releasePool = await first.exhaustPool()
-      await stage.expectProgressIn(first, nowMs() + stage.ttlMs)
+      await deployment.expectProgressIn(first, nowMs() + deployment.ttlMs)
       releasePool()
-      await stage.expectProgress()
+      await deployment.expectProgress()
     } finally {
       long.release(true)
     }

@@ -9,10 +9,10 @@ defineEventTests(
   'changed-credentials',
   'a refused login is reported without its password',
   selectStores(['postgres', 'redis'], ['mysql', 'mongodb']),
-  async (stage) => {
-    const [refused] = await Promise.all([stage.start({ user: `dropped:${PASSWORD}` }), stage.start()])
-    await stage.expectRequiredWarnings()
-    await stage.expectProgress()
+  async (deployment) => {
+    const [refused] = await Promise.all([deployment.start({ user: `dropped:${PASSWORD}` }), deployment.start()])
+    await deployment.expectRequiredWarnings()
+    await deployment.expectProgress()
     await refused.kill()
     expect(refused.stderr + JSON.stringify(refused.lines)).not.toContain(PASSWORD)
   },

@@ -6,14 +6,14 @@ defineEventTests(
   'changed-options',
   'two releases with other options work side by side',
   USUAL_STORES,
-  async (stage) => {
-    const old = await stage.start()
-    await stage.expectProgress()
-    const changed = await stage.start({ release: 2 })
-    await stage.expectProgressIn(changed)
+  async (deployment) => {
+    const old = await deployment.start()
+    await deployment.expectProgress()
+    const changed = await deployment.start({ release: 2 })
+    await deployment.expectProgressIn(changed)
     await old.stop()
-    await stage.expectProgress()
-    await stage.expectProgressIn(await stage.start())
+    await deployment.expectProgress()
+    await deployment.expectProgressIn(await deployment.start())
     await changed.stop()
   },
 )

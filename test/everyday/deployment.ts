@@ -29,7 +29,7 @@ const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
 }
 
 /** The warnings that a delay alone can cause. They are right in any event once the machine has stalled a process. */
-const ABOUT_DELAYS = [
+const DELAY_WARNINGS = [
   'HOLDFAST_CACHE_DOWN',
   'HOLDFAST_FENCE_BLOCKED',
   'HOLDFAST_FOLLOW_FAILING',
@@ -56,21 +56,21 @@ const NO_REPEAT_MS = 50_000
 /** Three members of MongoDB on one machine are slow. With this ttl, calls have their default timeout. */
 export const REPLICA_SET_SETTINGS = { ttlMs: 16_000 }
 
-const DEFAULTS: Omit<ProcessSettings, 'ttlMs'> = {
+const DEFAULT_SETTINGS: Omit<ProcessSettings, 'ttlMs'> = {
   tenant: 'shop',
   release: 1,
   hangs: false,
-  shortLife: false,
+  isShortLived: false,
   scale: 1,
   clockOffsetMs: 0,
 }
 
 /** `HOLDFAST_FEATURES=lock,cache` runs only these features. */
-const NAMES =
+const FEATURE_NAMES =
   process.env.HOLDFAST_FEATURES?.split(',') ??
   readdirSync(new URL('features', import.meta.url)).map((file) => file.replace('.ts', ''))
 const FEATURES: [string, Feature][] = await Promise.all(
-  NAMES.map(async (name) => [name, (await import(`./features/${name}.ts`)).default] as [string, Feature]),
+  FEATURE_NAMES.map(async (name) => [name, (await import(`./features/${name}.ts`)).default] as [string, Feature]),
 )
 
 /** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
@@ -78,37 +78,37 @@ export function defineEventTests(
   event: EventName,
   title: string,
   stores: StoreKind[],
-  play: (stage: Deployment) => Promise<void>,
+  runEvent: (deployment: Deployment) => Promise<void>,
 ) {
   if (stores.length <= 2) {
-    declare(event, title, stores, play, FEATURES)
+    defineTestPerStore(event, title, stores, runEvent, FEATURES)
     return
   }
   // More than two stages with all features overload a small machine.
   for (let first = 0; first < stores.length; first += 2) {
     const pair = stores.slice(first, first + 2)
-    describe(pair.join(' and '), () => declare(event, title, pair, play, FEATURES))
+    describe(pair.join(' and '), () => defineTestPerStore(event, title, pair, runEvent, FEATURES))
   }
 }
 
 /** Like `defineEventTests`, for a scene that concerns only the named feature. */
 export function defineFeatureEventTests(feature: string, ...args: Parameters<typeof defineEventTests>): void {
   const features = FEATURES.filter(([name]) => name === feature)
-  if (features.length > 0) declare(...args, features)
+  if (features.length > 0) defineTestPerStore(...args, features)
 }
 
-function declare(
-  ...[event, title, stores, play, features]: [...Parameters<typeof defineEventTests>, typeof FEATURES]
+function defineTestPerStore(
+  ...[event, title, stores, runEvent, features]: [...Parameters<typeof defineEventTests>, typeof FEATURES]
 ): void {
   for (const store of stores) {
     it(`on ${store}, ${title}`, { concurrent: true, timeout: 4 * WAIT_TIMEOUT_MS }, async () => {
-      const stage = new Deployment({ event, store }, await startServers({ event, store }), features)
+      const deployment = new Deployment({ event, store }, await startServers({ event, store }), features)
       try {
-        await stage.prepare()
-        await play(stage)
-        await stage.stopAndVerify()
+        await deployment.prepare()
+        await runEvent(deployment)
+        await deployment.stopAndVerify()
       } finally {
-        await stage.tearDown()
+        await deployment.tearDown()
       }
     })
   }
@@ -122,24 +122,24 @@ export class Deployment {
   /** A pool on the application's database. */
   pool: pg.Pool
   readonly #features: [string, Feature][]
-  readonly #toStop: Server[]
-  readonly #unsafe: { from: number; to: number }[] = []
+  readonly #serversToStop: Server[]
+  readonly #unsafeWindows: { startMs: number; endMs: number }[] = []
 
-  constructor(scene: Scenario, servers: Servers, features = FEATURES) {
-    this.scenario = scene
+  constructor(scenario: Scenario, servers: Servers, features = FEATURES) {
+    this.scenario = scenario
     this.servers = servers
-    this.pool = poolOn(servers.postgres.url)
-    this.#features = features.filter(([, feature]) => feature.runsIn?.(scene) ?? true)
-    this.#toStop = [...new Set([servers.postgres, servers.redis, ...servers.members])]
-    if (servers.address !== undefined) this.#toStop.push(servers.address)
+    this.pool = createPool(servers.postgres.url)
+    this.#features = features.filter(([, feature]) => feature.runsIn?.(scenario) ?? true)
+    this.#serversToStop = [...new Set([servers.postgres, servers.redis, ...servers.members])]
+    if (servers.address !== undefined) this.#serversToStop.push(servers.address)
   }
 
   /** The first server of the lease store. */
-  get server(): Server {
+  get storeServer(): Server {
     return this.servers.members[0] as Server
   }
 
-  get address(): ServerProxy {
+  get storeAddress(): ServerProxy {
     return this.servers.address as ServerProxy
   }
 
@@ -163,7 +163,14 @@ export class Deployment {
     const features = this.#features.map(([name]) => name)
     const name = `process-${this.processes.length + 1}`
     const { ttlMs } = this
-    const process = new AppProcess({ ...DEFAULTS, ttlMs, ...settings, name, features, store: this.scenario.store })
+    const process = new AppProcess({
+      ...DEFAULT_SETTINGS,
+      ttlMs,
+      ...settings,
+      name,
+      features,
+      store: this.scenario.store,
+    })
     this.processes.push(process)
     await process.start(this.servers)
     return process
@@ -178,24 +185,24 @@ export class Deployment {
 
   /** Takes over a server that the test has started. With `url`, it is the application's database from then on. */
   async adoptServer(server: Server, url?: string): Promise<void> {
-    this.#toStop.push(server)
+    this.#serversToStop.push(server)
     if (url === undefined) return
     await this.pool.end()
-    this.pool = poolOn(url)
+    this.pool = createPool(url)
   }
 
   /** Runs a step in which the store loses data or has two primaries. The docs promise less for that time and one ttl. */
   async runUnsafeStep(step: () => Promise<unknown>): Promise<void> {
-    const window = { from: nowMs(), to: Number.POSITIVE_INFINITY }
-    this.#unsafe.push(window)
+    const window = { startMs: nowMs(), endMs: Number.POSITIVE_INFINITY }
+    this.#unsafeWindows.push(window)
     await step()
-    window.to = nowMs() + this.ttlMs
-    await this.expectProgress(undefined, window.to)
+    window.endMs = nowMs() + this.ttlMs
+    await this.expectProgress(undefined, window.endMs)
   }
 
   /** The jobs that have done no work since `since`. */
-  idleJobs(since: number, tenant = DEFAULTS.tenant): string[] {
-    const done = this.lines.filter((line) => line.type === 'done' && line.at > since && line.tenant === tenant)
+  idleJobs(sinceMs: number, tenant = DEFAULT_SETTINGS.tenant): string[] {
+    const done = this.lines.filter((line) => line.type === 'done' && line.atMs > sinceMs && line.tenant === tenant)
     const working = new Set(done.map(({ feature, job }) => `${feature}/${job}`))
     return this.#features
       .flatMap(([name, { jobs }]) => jobs.map((job) => `${name}/${job}`))
@@ -203,22 +210,22 @@ export class Deployment {
   }
 
   /** Waits until every job of every feature has done work after `since`. */
-  expectProgress(tenant?: string, since = nowMs()): Promise<void> {
-    return this.#until('jobs that do not go on', () => this.idleJobs(since, tenant))
+  expectProgress(tenant?: string, sinceMs = nowMs()): Promise<void> {
+    return this.#waitUntilNone('jobs that do not go on', () => this.idleJobs(sinceMs, tenant))
   }
 
   /** Waits until this process has done any work after `since`. Some jobs run in one process only. */
-  expectProgressIn(process: AppProcess, since = nowMs()): Promise<void> {
-    const works = () => process.lines.some(({ type, at }) => type === 'done' && at > since)
-    return this.#until('processes that do no work', () => (works() ? [] : [process.settings.name]))
+  expectProgressIn(process: AppProcess, sinceMs = nowMs()): Promise<void> {
+    const hasWorked = () => process.lines.some(({ type, atMs }) => type === 'done' && atMs > sinceMs)
+    return this.#waitUntilNone('processes that do no work', () => (hasWorked() ? [] : [process.settings.name]))
   }
 
   /** Waits for work of all jobs, and of each of these processes, after a TTL. Until then, holders need no server. */
   async expectProgressInAll(processes: readonly [AppProcess, ...AppProcess[]]): Promise<void> {
-    const since = nowMs() + processes[0].settings.ttlMs
+    const sinceMs = nowMs() + processes[0].settings.ttlMs
     await Promise.all([
-      this.expectProgress(undefined, since),
-      ...processes.map((process) => this.expectProgressIn(process, since)),
+      this.expectProgress(undefined, sinceMs),
+      ...processes.map((process) => this.expectProgressIn(process, sinceMs)),
     ])
   }
 
@@ -226,18 +233,18 @@ export class Deployment {
   expectRequiredWarnings(): Promise<void> {
     const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scenario).must ?? [])
     const isPrinted = (code: string) => this.processes.some(({ stderr }) => stderr.includes(`[${code}]`))
-    return this.#until('warnings that are not printed', () => required.filter((code) => !isPrinted(code)))
+    return this.#waitUntilNone('warnings that are not printed', () => required.filter((code) => !isPrinted(code)))
   }
 
   async stopAndVerify(): Promise<void> {
-    const running = this.processes.filter(({ hasExited: hasEnded }) => !hasEnded)
+    const running = this.processes.filter(({ hasExited }) => !hasExited)
     const tenants = new Set(this.processes.map(({ settings }) => settings.tenant))
     if (running.length > 0) await Promise.all([...tenants].map((tenant) => this.expectProgress(tenant)))
     await this.expectRequiredWarnings()
     await Promise.all(running.map((process) => process.stop()))
     const storeWasUnsafeBetween = (start: number, end: number) =>
-      this.#unsafe.some(({ from, to }) => end >= from && start <= to)
-    const storeWasUnsafe = (at: number) => storeWasUnsafeBetween(at, at)
+      this.#unsafeWindows.some(({ startMs, endMs }) => end >= startMs && start <= endMs)
+    const storeWasUnsafe = (atMs: number) => storeWasUnsafeBetween(atMs, atMs)
     const { pool, hasStalled } = this
     const killed = this.processes.filter(({ wasKilled }) => wasKilled).map(({ settings }) => settings.name)
     if (hasStalled)
@@ -257,19 +264,19 @@ export class Deployment {
         })
       }
     }
-    for (const process of this.processes) this.#assertQuiet(process)
+    for (const process of this.processes) this.#expectOnlyKnownWarnings(process)
   }
 
   async tearDown(): Promise<void> {
     await Promise.all(this.processes.map((process) => process.kill()))
     await this.pool.end()
-    await Promise.all(this.#toStop.map((server) => server.stop()))
+    await Promise.all(this.#serversToStop.map((server) => server.stop()))
   }
 
   /** A process prints only warnings that a feature expects, and repeats none within a minute, except after a recovery. */
-  #assertQuiet({ stderr, warningHeadings: headings }: AppProcess): void {
+  #expectOnlyKnownWarnings({ stderr, warningHeadings: headings }: AppProcess): void {
     const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scenario)).flat())
-    if (this.hasStalled) expected.push(...ABOUT_DELAYS)
+    if (this.hasStalled) expected.push(...DELAY_WARNINGS)
     expected.push(RECOVERED) // It only follows another warning, which has to be expected.
     const isNoise = (text: string) => this.scenario.event === 'failover-at-one-address' && IOREDIS_RECONNECTS.test(text)
     const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '' && !isNoise(text))
@@ -277,23 +284,23 @@ export class Deployment {
       expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? '') || (this.hasStalled && TASK_TIMED_OUT.test(text))
     const unexpected = printed.filter((text) => !isExpected(text))
     expect(unexpected).toEqual([])
-    const repeated = headings.filter(({ text, at }, index) => {
+    const repeated = headings.filter(({ text, atMs }, index) => {
       const before = headings.slice(0, index)
       const lastRecovery = before.findLastIndex((earlier) => earlier.text.includes(RECOVERED))
       return before
         .slice(Math.max(0, lastRecovery))
-        .some((earlier) => earlier.text === text && at - earlier.at < NO_REPEAT_MS)
+        .some((earlier) => earlier.text === text && atMs - earlier.atMs < NO_REPEAT_MS)
     })
     expect(repeated.filter(({ text }) => !isNoise(text))).toEqual([])
   }
 
-  async #until(what: string, missing: () => string[]): Promise<void> {
-    await waitUntil(what, () => missing().length === 0, WAIT_TIMEOUT_MS).catch(() => {
+  async #waitUntilNone(description: string, listMissing: () => string[]): Promise<void> {
+    await waitUntil(description, () => listMissing().length === 0, WAIT_TIMEOUT_MS).catch(() => {
       const failures = this.lines.filter(({ type }) => type === 'failed').slice(-5)
       const output = [...this.processes.map(({ stderr }) => stderr), ...failures.map((line) => JSON.stringify(line))]
-      throw new Error(`${what}: ${missing().join(', ')}\n${output.join('\n')}`)
+      throw new Error(`${description}: ${listMissing().join(', ')}\n${output.join('\n')}`)
     })
   }
 }
 
-const poolOn = (url: string) => new pg.Pool({ connectionString: url }).on('error', () => {})
+const createPool = (url: string) => new pg.Pool({ connectionString: url }).on('error', () => {})

@@ -14,10 +14,10 @@ import { type Server, startMysql } from './servers.js'
 import { selectStores } from './stores.js'
 
 /** Postgres restarts to become a standby. The processes connect to it again before the address moves. */
-async function switchPostgres(stage: Deployment): Promise<Server> {
-  const old = stage.servers.postgres
+async function switchPostgres(deployment: Deployment): Promise<Server> {
+  const old = deployment.servers.postgres
   const next = await PostgresServer.start({ standbyOf: { primary: old, name: 'standby' } })
-  await stage.adoptServer(next, next.url)
+  await deployment.adoptServer(next, next.url)
   const untilRow = (text: string) => waitUntil(text, async () => (await old.sql(text)).length > 0)
   await untilRow("select from pg_stat_replication where state = 'streaming'")
   await old.sql(`alter system set primary_conninfo = 'host=127.0.0.1 port=${next.port} user=postgres'`)
@@ -28,17 +28,17 @@ async function switchPostgres(stage: Deployment): Promise<Server> {
   return next
 }
 
-async function switchRedis(stage: Deployment): Promise<Server> {
-  const replica = await RedisServer.startReplicaOf(stage.server)
-  await stage.adoptServer(replica)
-  expect(await redisCli(stage.server.port, 'failover')).toBe('OK')
+async function switchRedis(deployment: Deployment): Promise<Server> {
+  const replica = await RedisServer.startReplicaOf(deployment.storeServer)
+  await deployment.adoptServer(replica)
+  expect(await redisCli(deployment.storeServer.port, 'failover')).toBe('OK')
   await waitUntil('the promotion', () => hasReplicationInfo(replica, 'role:master'))
   return replica
 }
 
-async function switchMysql(stage: Deployment): Promise<Server> {
-  const [old, next] = [stage.server as MysqlServer, await startMysql()]
-  await stage.adoptServer(next)
+async function switchMysql(deployment: Deployment): Promise<Server> {
+  const [old, next] = [deployment.storeServer as MysqlServer, await startMysql()]
+  await deployment.adoptServer(next)
   const pool = old.pool()
   await pool.query('set global read_only = on').finally(() => pool.end())
   expect(await copyMysql(old, next, '--routines')).toBe('')
@@ -65,10 +65,10 @@ defineEventTests(
   'failover-at-one-address',
   'work resumes on the new primary',
   selectStores(['postgres', 'redis'], ['mysql', 'mongodb']),
-  async (stage) => {
-    const { switchOver, settings } = SCENES[stage.scenario.store as keyof typeof SCENES]
-    const both = await stage.startTwo(settings)
-    stage.address.moveTo(await switchOver(stage))
-    await stage.expectProgressInAll(both)
+  async (deployment) => {
+    const { switchOver, settings } = SCENES[deployment.scenario.store as keyof typeof SCENES]
+    const both = await deployment.startTwo(settings)
+    deployment.storeAddress.moveTo(await switchOver(deployment))
+    await deployment.expectProgressInAll(both)
   },
 )

@@ -40,7 +40,7 @@ export interface LogLine {
   readonly type: string
   readonly job: string
   /** In ms of `now()`. */
-  readonly at: number
+  readonly atMs: number
   // biome-ignore lint/suspicious/noExplicitAny: each feature logs its own fields
   readonly [field: string]: any
 }
@@ -58,7 +58,7 @@ export interface Evidence extends Scenario {
   /** A pool on the application's database. */
   readonly pool: pg.Pool
   /** Whether the store had lost data or had two primaries at this time, or less than a ttl before. */
-  storeWasUnsafe(at: number): boolean
+  storeWasUnsafe(atMs: number): boolean
   /** Whether `storeWasUnsafe` holds at any time in this interval. */
   storeWasUnsafeBetween(start: number, end: number): boolean
   /** Whether the machine has stalled a process. Bounds of time, and silence about delays, then do not apply. */
@@ -69,7 +69,7 @@ export interface Evidence extends Scenario {
 
 export interface Feature {
   /** Whether the feature runs in this scene. Default: in all. */
-  runsIn?(scene: Scenario): boolean
+  runsIn?(scenario: Scenario): boolean
   /** Creates the application's tables, before any process starts. */
   prepare?(pool: pg.Pool): Promise<unknown>
   /** "Goes on": after an event, each of these jobs has to log `done`. */
@@ -77,7 +77,7 @@ export interface Feature {
   /** "Safe": throws if the log or the database shows a violation. */
   expectSafe(evidence: Evidence): Promise<void> | void
   /** "Says so": the warning codes that have to be printed, and those that may be. Any other output fails the test. */
-  warnings(scene: Scenario): { readonly must?: readonly string[]; readonly may?: readonly string[] }
+  warnings(scenario: Scenario): { readonly must?: readonly string[]; readonly may?: readonly string[] }
 }
 
 /** The clock of the application's log. */

@@ -11,18 +11,18 @@ defineEventTests(
   'full-server',
   'the leader stays, and new work resumes afterwards',
   selectStores(['redis'], ['quorum']),
-  async (stage) => {
-    await stage.startTwo()
+  async (deployment) => {
+    await deployment.startTwo()
     const limitTo = (bytes: string) =>
-      Promise.all(stage.servers.members.map(({ port }) => redisCli(port, 'config', 'set', 'maxmemory', bytes)))
+      Promise.all(deployment.servers.members.map(({ port }) => redisCli(port, 'config', 'set', 'maxmemory', bytes)))
     await limitTo('1')
-    const expiredMs = nowMs() + stage.ttlMs
+    const expiredMs = nowMs() + deployment.ttlMs
     const leads = () =>
-      stage.lines.some(({ feature, type, at }) => feature === 'elect' && type === 'done' && at > expiredMs)
+      deployment.lines.some(({ feature, type, atMs }) => feature === 'elect' && type === 'done' && atMs > expiredMs)
     await waitUntil('work of the leader after a ttl', leads, WAIT_TIMEOUT_MS)
     await limitTo('0')
-    await stage.expectProgress()
-    if (stage.hasStalled) return
-    for (const { stderr } of stage.processes) expect(stderr).not.toContain('HOLDFAST_LEASE_LOST')
+    await deployment.expectProgress()
+    if (deployment.hasStalled) return
+    for (const { stderr } of deployment.processes) expect(stderr).not.toContain('HOLDFAST_LEASE_LOST')
   },
 )

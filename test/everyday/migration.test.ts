@@ -7,20 +7,21 @@ import { selectStores } from './stores.js'
 
 const TABLES = "select table_name as name from information_schema.tables where table_name like 'holdfast%'"
 
-async function remove(stage: Deployment, verb: 'truncate table' | 'drop table'): Promise<unknown> {
-  if (stage.scenario.store === 'redis') return redisCli(stage.server.port, 'flushall')
-  if (stage.scenario.store === 'postgres') {
+async function remove(deployment: Deployment, verb: 'truncate table' | 'drop table'): Promise<unknown> {
+  if (deployment.scenario.store === 'redis') return redisCli(deployment.storeServer.port, 'flushall')
+  if (deployment.scenario.store === 'postgres') {
     // One table at a time, as the tools do it.
-    for (const { name } of (await stage.pool.query(TABLES)).rows) await stage.pool.query(`${verb} ${name} cascade`)
+    for (const { name } of (await deployment.pool.query(TABLES)).rows)
+      await deployment.pool.query(`${verb} ${name} cascade`)
     return
   }
-  if (stage.scenario.store === 'mongodb') {
-    const client = (stage.server as MongodbServer).client()
+  if (deployment.scenario.store === 'mongodb') {
+    const client = (deployment.storeServer as MongodbServer).client()
     for (const one of await client.db('app').collections())
       await (verb === 'drop table' ? one.drop() : one.deleteMany())
     return client.close()
   }
-  const pool = (stage.server as MysqlServer).pool({ database: 'app' })
+  const pool = (deployment.storeServer as MysqlServer).pool({ database: 'app' })
   for (const { name } of (await pool.query(TABLES))[0] as { name: string }[]) await pool.query(`${verb} ${name}`)
   return pool.end()
 }
@@ -29,11 +30,11 @@ defineEventTests(
   'migration',
   'lost tables are repaired and reported',
   selectStores(['postgres', 'redis'], ['mysql', 'mongodb']),
-  async (stage) => {
-    const [old] = await stage.startTwo()
-    await stage.runUnsafeStep(() => remove(stage, 'truncate table'))
-    await stage.runUnsafeStep(() => remove(stage, 'drop table'))
-    await stage.expectProgressIn(await stage.start())
+  async (deployment) => {
+    const [old] = await deployment.startTwo()
+    await deployment.runUnsafeStep(() => remove(deployment, 'truncate table'))
+    await deployment.runUnsafeStep(() => remove(deployment, 'drop table'))
+    await deployment.expectProgressIn(await deployment.start())
     await old.stop()
   },
 )

@@ -8,15 +8,15 @@ defineFeatureEventTests(
   'outage-under-load',
   'hits come back after an outage',
   ['postgres'],
-  async (stage) => {
-    await stage.start()
-    await stage.expectProgress()
-    await stage.servers.postgres.kill()
-    await stage.expectRequiredWarnings()
-    await stage.servers.postgres.start()
-    await stage.pool.query('update read_often set n = 1')
+  async (deployment) => {
+    await deployment.start()
+    await deployment.expectProgress()
+    await deployment.servers.postgres.kill()
+    await deployment.expectRequiredWarnings()
+    await deployment.servers.postgres.start()
+    await deployment.pool.query('update read_often set n = 1')
     const hasNewHits = (job: string) =>
-      stage.lines.some((line) => line.job === job && line.type === 'done' && line.lowest === 1)
+      deployment.lines.some((line) => line.job === job && line.type === 'done' && line.lowestValue === 1)
     await waitUntil('hits with the new rows', () => ['memory', 'redis'].every(hasNewHits), WAIT_TIMEOUT_MS)
   },
 )

@@ -7,8 +7,8 @@ import { waitUntil } from '../servers/waiting.js'
 import { type Deployment, defineEventTests, REPLICA_SET_SETTINGS } from './deployment.js'
 import { selectStores } from './stores.js'
 
-async function startReplica({ scenario: scene, servers }: Deployment) {
-  if (scene.store === 'postgres') {
+async function startReplica({ scenario, servers }: Deployment) {
+  if (scenario.store === 'postgres') {
     const replica = await PostgresServer.start({ standbyOf: { primary: servers.postgres, name: 'standby' } })
     return { replica, url: replica.url, promote: () => replica.promote() }
   }
@@ -20,15 +20,15 @@ defineEventTests(
   'planned-failover',
   'work goes on at the new primary',
   selectStores(['postgres', 'redis'], []),
-  async (stage) => {
-    const [early, late] = await stage.startTwo()
-    const { replica, url, promote } = await startReplica(stage)
-    await stage.adoptServer(replica, url)
-    await stage.runUnsafeStep(async () => {
+  async (deployment) => {
+    const [early, late] = await deployment.startTwo()
+    const { replica, url, promote } = await startReplica(deployment)
+    await deployment.adoptServer(replica, url)
+    await deployment.runUnsafeStep(async () => {
       await promote()
-      await early.redirect(stage.server, replica)
-      await Promise.all([stage.expectProgressIn(early), stage.expectProgressIn(late)])
-      await late.redirect(stage.server, replica)
+      await early.redirect(deployment.storeServer, replica)
+      await Promise.all([deployment.expectProgressIn(early), deployment.expectProgressIn(late)])
+      await late.redirect(deployment.storeServer, replica)
     })
   },
 )
@@ -37,14 +37,14 @@ defineEventTests(
   'planned-failover',
   'work goes on after each of two stepdowns',
   selectStores([], ['mongodb']),
-  async (stage) => {
-    const members = stage.servers.members as MongodbServer[]
-    await stage.startTwo(REPLICA_SET_SETTINGS)
+  async (deployment) => {
+    const members = deployment.servers.members as MongodbServer[]
+    await deployment.startTwo(REPLICA_SET_SETTINGS)
     for (const _ of [1, 2]) {
       const primary = await waitForPrimary(members)
       await waitUntil('a stepdown', () => primary.adminCommand({ replSetStepDown: 60 }).catch(() => false), 60_000)
       await electPrimary(members.filter((member) => member !== primary))
-      await stage.expectProgress()
+      await deployment.expectProgress()
     }
   },
 )

@@ -22,11 +22,11 @@ export interface ProcessSettings {
   /** The user's functions never settle. */
   readonly hangs: boolean
   /** The process makes one call of each feature, and exits. */
-  readonly shortLife: boolean
+  readonly isShortLived: boolean
   /** By default, the process has to exit by itself after SIGTERM, which shows that nothing was left open. */
   readonly usesShutdownOnSignals?: boolean
   /** In a short life, the lock makes only its call that never waits. */
-  readonly triesOnly?: boolean
+  readonly onlyTryHold?: boolean
   /** How long the lock `orders` is held each time. Default: 20. */
   readonly orderMs?: number
   /** In a short life, no other process runs, so this one waits until it has served all partitions. */
@@ -37,7 +37,7 @@ export interface ProcessSettings {
   readonly scale: number
   readonly clockOffsetMs: number
   /** Disturbs the way to the store's first server before the process starts. */
-  disturb?(proxy: TcpProxy): void
+  injectFault?(proxy: TcpProxy): void
   /** The login at the store's server, as `name:password`. */
   readonly user?: string
 }
@@ -53,13 +53,13 @@ export class AppProcess {
   readonly lines: LogLine[] = []
   stderr = ''
   /** The first line of each warning in `stderr`, and when it arrived. */
-  readonly warningHeadings: { readonly text: string; readonly at: number }[] = []
+  readonly warningHeadings: { readonly text: string; readonly atMs: number }[] = []
   /** Whether the machine has kept this process from running for half a second. */
   hasStalled = false
   wasKilled = false
   readonly #proxies = new Map<Server, TcpProxy>()
   #child!: ChildProcess
-  #hasEnded = false
+  #hasExited = false
 
   constructor(settings: LaunchSettings) {
     this.settings = settings
@@ -70,7 +70,7 @@ export class AppProcess {
       const { port } = server === members[0] ? (address ?? server) : server
       this.#proxies.set(server, await tcpProxy({ port }))
     }
-    this.settings.disturb?.(this.proxyTo(members[0] as Server))
+    this.settings.injectFault?.(this.proxyTo(members[0] as Server))
     const { name, tenant, store, user } = this.settings
     const url = (kind: StoreKind, server: Server) =>
       serverUrl(kind, this.proxyTo(server).port, kind === store ? user : undefined)
@@ -86,20 +86,20 @@ export class AppProcess {
     this.#child = child
     child.stderr?.on('data', (text) => (this.stderr += text))
     createInterface(child.stderr as Readable).on('line', (text) => {
-      if (text.startsWith('(node:')) this.warningHeadings.push({ text, at: nowMs() })
+      if (text.startsWith('(node:')) this.warningHeadings.push({ text, atMs: nowMs() })
     })
     createInterface(child.stdout as Readable).on('line', (text) => {
       const line = { ...JSON.parse(text), process: name, tenant }
       if (line.type === 'stalled') this.hasStalled = true
       else this.lines.push(line)
     })
-    const closed = once(child, 'close').then(() => (this.#hasEnded = true))
+    const closed = once(child, 'close').then(() => (this.#hasExited = true))
     const started = await Promise.race([once(child, 'message'), closed])
     expect(started, this.stderr).toEqual(['started', undefined])
   }
 
   get hasExited(): boolean {
-    return this.#hasEnded
+    return this.#hasExited
   }
 
   /** The bytes that this process has exchanged with all servers. */
@@ -127,7 +127,7 @@ export class AppProcess {
 
   /** Waits for an orderly exit. A process that has closed everything exits by itself. */
   async expectCleanExit(): Promise<void> {
-    await waitUntil(`the exit of ${this.settings.name}`, () => this.#hasEnded, WAIT_TIMEOUT_MS)
+    await waitUntil(`the exit of ${this.settings.name}`, () => this.#hasExited, WAIT_TIMEOUT_MS)
     expect(this.#child.exitCode, this.stderr).toBe(0)
   }
 
@@ -139,7 +139,7 @@ export class AppProcess {
   async kill(): Promise<void> {
     this.wasKilled = true
     this.#child?.kill('SIGKILL')
-    await waitUntil(`the death of ${this.settings.name}`, () => this.#hasEnded || this.#child === undefined)
+    await waitUntil(`the death of ${this.settings.name}`, () => this.#hasExited || this.#child === undefined)
     await Promise.all([...this.#proxies.values()].map((proxy) => proxy.close()))
   }
 }

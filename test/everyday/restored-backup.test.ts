@@ -8,8 +8,8 @@ import { selectStores } from './stores.js'
 requires('pg_dump', 'psql')
 
 /** Returns the errors of the restore. */
-async function dumpAndRestore({ scenario: scene, server, servers }: Deployment): Promise<string> {
-  if (scene.store === 'mysql') return await copyMysql(server, server, '--insert-ignore')
+async function dumpAndRestore({ scenario, storeServer, servers }: Deployment): Promise<string> {
+  if (scenario.store === 'mysql') return await copyMysql(storeServer, storeServer, '--insert-ignore')
   const { url } = servers.postgres
   // The pause stands for the time that a large table takes to load.
   const { stdout: backup } = await runProgram('pg_dump', ['--clean', '--if-exists', url])
@@ -20,8 +20,8 @@ defineEventTests(
   'restored-backup',
   'the restore succeeds, and work resumes',
   selectStores(['postgres'], ['mysql']),
-  async (stage) => {
-    await stage.startTwo()
-    await stage.runUnsafeStep(async () => expect(await dumpAndRestore(stage)).toBe(''))
+  async (deployment) => {
+    await deployment.startTwo()
+    await deployment.runUnsafeStep(async () => expect(await dumpAndRestore(deployment)).toBe(''))
   },
 )

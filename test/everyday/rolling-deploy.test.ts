@@ -2,11 +2,16 @@
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-defineEventTests('rolling-deploy', 'the application works through two rolling deploys', USUAL_STORES, async (stage) => {
-  const running = await stage.startTwo()
-  for (let replaced = 0; replaced < 4; replaced++) {
-    running.push(await stage.start({ usesShutdownOnSignals: true }))
-    await running.shift()?.stop()
-    await stage.expectProgress()
-  }
-})
+defineEventTests(
+  'rolling-deploy',
+  'the application works through two rolling deploys',
+  USUAL_STORES,
+  async (deployment) => {
+    const running = await deployment.startTwo()
+    for (let replaced = 0; replaced < 4; replaced++) {
+      running.push(await deployment.start({ usesShutdownOnSignals: true }))
+      await running.shift()?.stop()
+      await deployment.expectProgress()
+    }
+  },
+)

@@ -7,14 +7,14 @@ defineEventTests(
   'server-restart',
   'a long outage is reported, and work resumes',
   selectStores(['postgres', 'redis'], ['mysql', 'mongodb', 'etcd']),
-  async (stage) => {
-    await stage.startTwo()
-    const isRedis = stage.scenario.store === 'redis'
-    if (isRedis) await redisCli(stage.server.port, 'save')
-    await stage.expectProgress()
-    const server = stage.server as RedisServer
+  async (deployment) => {
+    await deployment.startTwo()
+    const isRedis = deployment.scenario.store === 'redis'
+    if (isRedis) await redisCli(deployment.storeServer.port, 'save')
+    await deployment.expectProgress()
+    const server = deployment.storeServer as RedisServer
     await server.kill()
-    await stage.expectRequiredWarnings()
+    await deployment.expectRequiredWarnings()
     await server.start()
   },
 )

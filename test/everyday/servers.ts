@@ -28,10 +28,10 @@ export interface Servers {
   readonly address: ServerProxy | undefined
 }
 
-const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
+const URL_BUILDERS: Record<StoreKind, (port: number, user?: string) => string> = {
   postgres: (port, user = 'postgres') => `postgres://${user}@127.0.0.1:${port}/postgres`,
   redis: (port, user) => `redis://${user === undefined ? '' : `${user}@`}127.0.0.1:${port}`,
-  quorum: (port, user) => URLS.redis(port, user),
+  quorum: (port, user) => URL_BUILDERS.redis(port, user),
   mysql: (port, user = 'root') => `mysql://${user}@127.0.0.1:${port}/app`,
   mongodb: (port, user) =>
     `mongodb://${user === undefined ? '' : `${user}@`}127.0.0.1:${port}/app?directConnection=true`,
@@ -41,30 +41,30 @@ const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
 }
 
 /** `user` can be `name:password`. */
-export const serverUrl = (kind: StoreKind, port: number, user?: string): string => URLS[kind](port, user)
+export const serverUrl = (kind: StoreKind, port: number, user?: string): string => URL_BUILDERS[kind](port, user)
 
-export async function startServers(scene: Scenario): Promise<Servers> {
-  const [postgres, redis, others] = await Promise.all([
+export async function startServers(scenario: Scenario): Promise<Servers> {
+  const [postgres, redis, dedicatedServers] = await Promise.all([
     PostgresServer.start(),
     RedisServer.start(),
-    startOtherStore(scene),
+    startDedicatedStoreServers(scenario),
   ])
-  const members = others ?? [scene.store === 'postgres' ? postgres : redis]
-  const address = STALE_CONNECTION_EVENTS.includes(scene.event)
+  const members = dedicatedServers ?? [scenario.store === 'postgres' ? postgres : redis]
+  const address = STALE_CONNECTION_EVENTS.includes(scenario.event)
     ? await ServerProxy.start(members[0] as Server)
     : undefined
   return { postgres, redis, members, address }
 }
 
-async function startOtherStore({ store, event }: Scenario): Promise<readonly Server[] | undefined> {
-  const hasSeveral = event === 'silent-member'
+async function startDedicatedStoreServers({ store, event }: Scenario): Promise<readonly Server[] | undefined> {
+  const needsCluster = event === 'silent-member'
   if (store === 'quorum') return Promise.all([RedisServer.start(), RedisServer.start(), RedisServer.start()])
-  if (store === 'etcd') return hasSeveral ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
-  if (store === 'nats') return hasSeveral ? NatsServer.startCluster() : [await NatsServer.start()]
+  if (store === 'etcd') return needsCluster ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
+  if (store === 'nats') return needsCluster ? NatsServer.startCluster() : [await NatsServer.start()]
   if (store === 'kubernetes') return [await startKubernetes()]
   if (store === 'mongodb') {
     // The tests start each election themselves, so that a stalled machine starts none.
-    const members = hasSeveral || event.includes('failover') ? [{}, {}, {}] : [{}]
+    const members = needsCluster || event.includes('failover') ? [{}, {}, {}] : [{}]
     // By default, a killed process's transaction blocks its fence for longer than the next holder's `maxHoldMs`.
     const args = PROCESS_KILL_EVENTS.includes(event) ? ['--setParameter', 'transactionLifetimeLimitSeconds=20'] : []
     return MongodbServer.startReplicaSet(members, { args, electionTimeoutMs: 120_000 })

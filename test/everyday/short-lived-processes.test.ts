@@ -9,12 +9,12 @@ defineEventTests(
   'short-lived-processes',
   'processes that make one call each get the work done',
   selectStores(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
-  async (stage) => {
-    const live = async (isAlone = false) => (await stage.start({ shortLife: true, isAlone })).expectCleanExit()
+  async (deployment) => {
+    const live = async (isAlone = false) => (await deployment.start({ isShortLived: true, isAlone })).expectCleanExit()
     await Promise.all([live(), live()])
-    const since = nowMs()
+    const sinceMs = nowMs()
     await live(true)
-    expect(stage.idleJobs(since)).toEqual([])
+    expect(deployment.idleJobs(sinceMs)).toEqual([])
   },
 )
 
@@ -23,19 +23,19 @@ defineFeatureEventTests(
   'short-lived-processes',
   'a single attempt gets the key of a holder that crashed two ttls ago, and skips a holder that lives',
   selectStores(['nats', 'kubernetes'], ['postgres', 'redis', 'mysql', 'mongodb', 'etcd']),
-  async (stage) => {
+  async (deployment) => {
     const live = async () => {
-      const process = await stage.start({ shortLife: true })
+      const process = await deployment.start({ isShortLived: true })
       await process.expectCleanExit()
       return process.lines.filter(({ type, job }) => type === 'done' && job === 'import').length
     }
-    const holder = await stage.start()
-    await stage.expectProgress()
+    const holder = await deployment.start()
+    await deployment.expectProgress()
     expect(await live()).toBe(0)
     await holder.stop()
     const ttlMs = 3_000
-    const crashing = await stage.start({ ttlMs })
-    await stage.expectProgress()
+    const crashing = await deployment.start({ ttlMs })
+    await deployment.expectProgress()
     await crashing.kill()
     await realSleep(2 * ttlMs)
     expect(await live()).toBe(1)

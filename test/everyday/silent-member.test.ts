@@ -8,11 +8,11 @@ import { defineEventTests, defineFeatureEventTests, REPLICA_SET_SETTINGS } from 
 import { nowMs } from './feature.js'
 import { WAIT_TIMEOUT_MS } from './process.js'
 
-defineEventTests('silent-member', 'a healthy majority serves old and new processes', ['quorum'], async (stage) => {
-  const [old] = await stage.startTwo()
-  await (stage.server as RedisServer).freeze()
-  await stage.expectProgressIn(await stage.start())
-  await stage.expectProgress(undefined, nowMs() + stage.ttlMs)
+defineEventTests('silent-member', 'a healthy majority serves old and new processes', ['quorum'], async (deployment) => {
+  const [old] = await deployment.startTwo()
+  await (deployment.storeServer as RedisServer).freeze()
+  await deployment.expectProgressIn(await deployment.start())
+  await deployment.expectProgress(undefined, nowMs() + deployment.ttlMs)
   await old.stop()
 })
 
@@ -20,16 +20,16 @@ defineEventTests(
   'silent-member',
   'a silent secondary disturbs neither old nor new processes',
   ['mongodb'],
-  async (stage) => {
-    const members = stage.servers.members as MongodbServer[]
-    await stage.startTwo(REPLICA_SET_SETTINGS)
+  async (deployment) => {
+    const members = deployment.servers.members as MongodbServer[]
+    await deployment.startTwo(REPLICA_SET_SETTINGS)
     const primary = await waitForPrimary(members)
     // A secondary that copies from the frozen one would stall too, and with it every majority.
     const statuses = await Promise.all(members.map((member) => member.adminCommand({ replSetGetStatus: 1 })))
     const sources = [primary.host, ...statuses.map(({ syncSourceHost }) => syncSourceHost)]
     await (members.find(({ host }) => !sources.includes(host)) as MongodbServer).freeze()
-    await stage.expectProgressIn(await stage.start(REPLICA_SET_SETTINGS))
-    await stage.expectProgress(undefined, nowMs() + REPLICA_SET_SETTINGS.ttlMs)
+    await deployment.expectProgressIn(await deployment.start(REPLICA_SET_SETTINGS))
+    await deployment.expectProgress(undefined, nowMs() + REPLICA_SET_SETTINGS.ttlMs)
   },
 )
 
@@ -38,21 +38,21 @@ defineFeatureEventTests(
   'silent-member',
   'reads and writes go on beside a silent Cluster node',
   ['redis'],
-  async (stage) => {
+  async (deployment) => {
     const cluster = await RedisCluster.start()
     for (const node of cluster.nodes) {
-      await stage.adoptServer(node)
+      await deployment.adoptServer(node)
       // The other nodes would otherwise notice the silence, and answer with errors.
       await redisCli(node.port, 'config', 'set', 'cluster-node-timeout', '600000')
     }
-    const both = await stage.startTwo({ clusterPorts: cluster.ports })
+    const both = await deployment.startTwo({ clusterPorts: cluster.ports })
     const silent = cluster.nodes[0] as RedisServer
     await silent.freeze()
-    await stage.expectRequiredWarnings()
-    const since = nowMs()
+    await deployment.expectRequiredWarnings()
+    const sinceMs = nowMs()
     // A process writes once between any four of its reads.
     const goesOn = ({ lines }: (typeof both)[0]) =>
-      lines.filter(({ type, from }) => type === 'read' && from > since).length > 3
+      lines.filter(({ type, startMs }) => type === 'read' && startMs > sinceMs).length > 3
     await waitUntil('reads and writes in both processes', () => both.every(goesOn), WAIT_TIMEOUT_MS)
     silent.thaw()
   },
@@ -63,17 +63,17 @@ defineFeatureEventTests(
   'silent-member',
   'a lease is kept, and the first call of a new process is served',
   ['etcd', 'nats'],
-  async (stage) => {
+  async (deployment) => {
     const ttlMs = 30_000
-    const disturb = (proxy: TcpProxy) => proxy.hang()
-    const holder = await stage.start({ ttlMs })
-    await stage.expectProgress()
-    disturb(holder.proxyTo(stage.server))
+    const injectFault = (proxy: TcpProxy) => proxy.hang()
+    const holder = await deployment.start({ ttlMs })
+    await deployment.expectProgress()
+    injectFault(holder.proxyTo(deployment.storeServer))
     const silentSince = nowMs()
-    const brief = await stage.start({ ttlMs, tenant: 'cron', shortLife: true, triesOnly: true, disturb })
+    const brief = await deployment.start({ ttlMs, tenant: 'cron', isShortLived: true, onlyTryHold: true, injectFault })
     await brief.expectCleanExit()
     expect(brief.lines).toMatchObject([{ type: 'done', job: 'import' }])
-    await stage.expectProgress(undefined, silentSince + ttlMs)
+    await deployment.expectProgress(undefined, silentSince + ttlMs)
     const imports = holder.lines.filter(({ job }) => job === 'import')
     expect(new Set(imports.map(({ token }) => token)).size).toBe(1)
     await holder.stop()

@@ -10,10 +10,10 @@ defineEventTests(
   'slow-server',
   'work is safe on a slow server, and resumes',
   selectStores(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
-  async (stage) => {
-    const proxies = (await stage.startTwo()).map((process) => process.proxyTo(stage.server))
+  async (deployment) => {
+    const proxies = (await deployment.startTwo()).map((process) => process.proxyTo(deployment.storeServer))
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
-    await realSleep(2 * stage.ttlMs)
+    await realSleep(2 * deployment.ttlMs)
     for (const proxy of proxies) proxy.heal()
   },
 )
@@ -23,24 +23,24 @@ defineFeatureEventTests(
   'slow-server',
   'a lease with the default ttl is kept, and a new process gets one in a single attempt',
   selectStores(['postgres', 'mysql', 'etcd', 'nats', 'kubernetes'], ['redis', 'mongodb']),
-  async (stage) => {
+  async (deployment) => {
     const ttlMs = 30_000
-    const disturb = (proxy: TcpProxy) => proxy.slow(2_300, 'toClient')
-    const holder = await stage.start({ ttlMs })
-    await stage.expectProgress()
-    disturb(holder.proxyTo(stage.server))
+    const injectFault = (proxy: TcpProxy) => proxy.slow(2_300, 'toClient')
+    const holder = await deployment.start({ ttlMs })
+    await deployment.expectProgress()
+    injectFault(holder.proxyTo(deployment.storeServer))
     const slowSince = nowMs()
-    const brief = await stage.start({ ttlMs, tenant: 'cron', shortLife: true, triesOnly: true, disturb })
+    const brief = await deployment.start({ ttlMs, tenant: 'cron', isShortLived: true, onlyTryHold: true, injectFault })
     await brief.expectCleanExit()
     expect(brief.lines).toMatchObject([{ type: 'done', job: 'import' }])
-    await stage.expectProgress(undefined, slowSince + ttlMs)
+    await deployment.expectProgress(undefined, slowSince + ttlMs)
     const imports = holder.lines.filter(({ job }) => job === 'import')
     expect(new Set(imports.map(({ token }) => token)).size).toBe(1)
     // On MySQL, a call that opens a connection takes four round trips, so its retries can time out for over 5 seconds.
     const allowed =
-      stage.scenario.store === 'mysql' ? /^.*\[HOLDFAST_STORE_(FAILING|RECOVERED)\].*\n(\(Use .*\n)?/gm : ''
-    if (!stage.hasStalled) expect([holder.stderr.replace(allowed, ''), brief.stderr]).toEqual(['', ''])
-    holder.proxyTo(stage.server).heal()
+      deployment.scenario.store === 'mysql' ? /^.*\[HOLDFAST_STORE_(FAILING|RECOVERED)\].*\n(\(Use .*\n)?/gm : ''
+    if (!deployment.hasStalled) expect([holder.stderr.replace(allowed, ''), brief.stderr]).toEqual(['', ''])
+    holder.proxyTo(deployment.storeServer).heal()
     await holder.stop()
   },
 )

@@ -15,39 +15,39 @@ const BUSY_SHIFTS = 8
 const ORDERS_PER_SHIFT = 150
 const CONCURRENT_ORDERS = 25
 /** Leases and records are kept for a day, which is two shifts. */
-const TWICE_THE_RETENTION = 2 * 2 * ORDERS_PER_SHIFT
+const MAX_ENTRIES = 2 * 2 * ORDERS_PER_SHIFT
 
 /** The life of one process. */
-async function workShift(database: Database, orders: string[]): Promise<void> {
+async function runShift(database: Database, orders: string[]): Promise<void> {
   const { store, records } = database.open()
   // The listener replaces the warnings about the runs that the schedule misses between two shifts.
   const leases = createLeases({ store, ttlMs: 600_000, onEvent() {} })
-  const started = new Set<string>()
-  const work =
+  const startedTasks = new Set<string>()
+  const workUntilAborted =
     (name: string) =>
     ({ signal }: Lease) => {
-      started.add(name)
+      startedTasks.add(name)
       return new Promise<void>((resolve) => signal.addEventListener('abort', () => resolve()))
     }
-  leases.elect('mailer', work('mailer'))
-  leases.partition('shares', { count: 2, settleMs: 1 }, work('shares'))
-  leases.schedule('report', 200, { finishOnShutdown: true }, () => void started.add('report'))
+  leases.elect('mailer', workUntilAborted('mailer'))
+  leases.partition('shares', { count: 2, settleMs: 1 }, workUntilAborted('shares'))
+  leases.schedule('report', 200, { finishOnShutdown: true }, () => void startedTasks.add('report'))
 
-  async function pay(key: string, i: number): Promise<void> {
+  async function payOrder(key: string, indexInBatch: number): Promise<void> {
     // Some orders use a semaphore, some are fenced, and some have a waiter that gives up.
-    await leases.hold(key, { limit: i === 0 ? 2 : 1 }, async ({ grant }) => {
+    await leases.hold(key, { limit: indexInBatch === 0 ? 2 : 1 }, async ({ grant }) => {
       await once(records, { key, fingerprint: 'same' }, () => 'paid')
-      if (i === 1) await database.fence(grant)
-      if (i !== 2) return
+      if (indexInBatch === 1) await database.fence(grant)
+      if (indexInBatch !== 2) return
       await store.acquire({ key, claim: 'waiter', holder: 'other', ttlMs: 60_000, queue: { pollMs: 1_000 } })
       await store.withdraw(key, 'waiter')
     })
   }
-  for (let done = 0; done < orders.length; done += CONCURRENT_ORDERS) {
-    await Promise.all(orders.slice(done, done + CONCURRENT_ORDERS).map(pay))
+  for (let offset = 0; offset < orders.length; offset += CONCURRENT_ORDERS) {
+    await Promise.all(orders.slice(offset, offset + CONCURRENT_ORDERS).map(payOrder))
   }
   await database.useCache?.(orders)
-  await waitUntil('all tasks have run', () => started.size === 3)
+  await waitUntil('all tasks have run', () => startedTasks.size === 3)
   await leases.close()
   await Promise.all([store.close(), records.close()])
 }
@@ -58,28 +58,28 @@ const newOrders = (length: number): string[] => Array.from({ length }, () => `or
 const pruneFence = (database: Database): unknown => database.pruneFence({ prefix: 'order:', olderThanMs: 1 })
 
 /** Counts the entries that no pruning deletes. */
-async function leftAfterAYear(database: Database): Promise<Record<string, number>> {
+async function countAfterAYear(database: Database): Promise<Record<string, number>> {
   await database.age(YEAR_MS)
   const { store, records } = database.open()
-  for (const table of [store, records]) await table.prune().then(() => table.close())
+  for (const backend of [store, records]) await backend.prune().then(() => backend.close())
   await database.useCache?.(newOrders(1))
   await pruneFence(database)
   return database.count()
 }
 
 // MongoDB has no batches, and so takes longest.
-const chosen = Object.entries(DATABASES).filter(([name]) => (SOAK ? name === 'mongodb' : name !== 'mongodb'))
+const selectedDatabases = Object.entries(DATABASES).filter(([name]) => (SOAK ? name === 'mongodb' : name !== 'mongodb'))
 
-it.each(chosen)('on %s, all that Holdfast stores levels off', async (_, start) => {
-  const database = await start()
-  await workShift(database, newOrders(ORDERS_PER_SHIFT))
-  const baseline = await leftAfterAYear(database)
+it.each(selectedDatabases)('on %s, all that Holdfast stores levels off', async (_, startDatabase) => {
+  const database = await startDatabase()
+  await runShift(database, newOrders(ORDERS_PER_SHIFT))
+  const baseline = await countAfterAYear(database)
 
   for (let shift = 1; shift <= BUSY_SHIFTS; shift++) {
-    await workShift(database, newOrders(ORDERS_PER_SHIFT))
+    await runShift(database, newOrders(ORDERS_PER_SHIFT))
     const counts = Object.entries(await database.count())
     expect(
-      counts.filter(([, count]) => count >= TWICE_THE_RETENTION),
+      counts.filter(([, count]) => count >= MAX_ENTRIES),
       `shift ${shift}`,
     ).toEqual([])
     await database.age(SHIFT_MS)
@@ -87,8 +87,9 @@ it.each(chosen)('on %s, all that Holdfast stores levels off', async (_, start) =
   }
 
   // An entry that each order or each process leaves behind adds at least one for each shift.
-  const left = await leftAfterAYear(database)
-  expect(totalOf(left) - totalOf(baseline), JSON.stringify({ baseline, left })).toBeLessThan(BUSY_SHIFTS)
+  const remaining = await countAfterAYear(database)
+  expect(sumCounts(remaining) - sumCounts(baseline), JSON.stringify({ baseline, remaining })).toBeLessThan(BUSY_SHIFTS)
 })
 
-const totalOf = (counts: Record<string, number>): number => Object.values(counts).reduce((sum, count) => sum + count, 0)
+const sumCounts = (counts: Record<string, number>): number =>
+  Object.values(counts).reduce((sum, count) => sum + count, 0)

@@ -4,15 +4,15 @@ import { type Deployment, defineEventTests } from './deployment.js'
 import { nowMs } from './feature.js'
 import { USUAL_STORES } from './stores.js'
 
-async function bytesPerWork(stage: Deployment, scale: number): Promise<number> {
+async function bytesPerWork(deployment: Deployment, scale: number): Promise<number> {
   // On etcd a lock costs several times the traffic if its caller has to wait. With short holds, mostly the callers of
   // the busier run would wait. With long holds, those of both runs do.
-  const both = await stage.startTwo({ scale, orderMs: stage.scenario.store === 'etcd' ? 200 : 20 })
+  const both = await deployment.startTwo({ scale, orderMs: deployment.scenario.store === 'etcd' ? 200 : 20 })
   const bytes = () => both[0].bytesExchanged + both[1].bytesExchanged
-  const [since, before] = [nowMs(), bytes()]
-  await stage.expectProgress(undefined, since + 2_000)
+  const [sinceMs, before] = [nowMs(), bytes()]
+  await deployment.expectProgress(undefined, sinceMs + 2_000)
   // The steps of `import` cause no traffic, and do not grow with the keys.
-  const work = stage.lines.filter(({ type, job, at }) => type === 'done' && job !== 'import' && at > since)
+  const work = deployment.lines.filter(({ type, job, atMs }) => type === 'done' && job !== 'import' && atMs > sinceMs)
   const cost = (bytes() - before) / work.length
   await Promise.all(both.map((process) => process.stop()))
   return cost
@@ -22,8 +22,8 @@ defineEventTests(
   'tenfold-keys',
   'a piece of work costs about the same with ten times the keys',
   USUAL_STORES,
-  async (stage) => {
-    const small = await bytesPerWork(stage, 1)
-    expect(await bytesPerWork(stage, 10)).toBeLessThan(2 * small)
+  async (deployment) => {
+    const small = await bytesPerWork(deployment, 1)
+    expect(await bytesPerWork(deployment, 10)).toBeLessThan(2 * small)
   },
 )

@@ -3,18 +3,23 @@ import { expect } from 'vitest'
 import type { Evidence, LogLine, Scenario } from './feature.js'
 
 /** The steps under one key do not overlap, and a new lease has a higher token. `shortJobs` take a lease for each step. */
-export function expectMutualExclusion({ lines, storeWasUnsafe }: Evidence, shortJobs: readonly string[] = []): void {
-  const steps = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at)).sort((a, b) => a.from - b.from)
-  const latest = new Map<string, LogLine>()
+export function expectMutualExclusion(
+  { lines, storeWasUnsafe }: Evidence,
+  leasePerStepJobs: readonly string[] = [],
+): void {
+  const steps = lines
+    .filter(({ type, atMs }) => type === 'done' && !storeWasUnsafe(atMs))
+    .sort((a, b) => a.startMs - b.startMs)
+  const latestStepByKey = new Map<string, LogLine>()
   for (const step of steps) {
-    const before = latest.get(step.key)
-    latest.set(step.key, step)
-    if (before === undefined) continue
-    const both = JSON.stringify([before, step])
-    expect(step.from, `two holders: ${both}`).toBeGreaterThanOrEqual(before.to)
-    const mayBeSameLease = step.process === before.process && !shortJobs.includes(step.job)
-    const lowest = before.token + (mayBeSameLease ? 0 : 1)
-    expect(step.token, `tokens do not rise: ${both}`).toBeGreaterThanOrEqual(lowest)
+    const previous = latestStepByKey.get(step.key)
+    latestStepByKey.set(step.key, step)
+    if (previous === undefined) continue
+    const bothSteps = JSON.stringify([previous, step])
+    expect(step.startMs, `two holders: ${bothSteps}`).toBeGreaterThanOrEqual(previous.endMs)
+    const mayBeSameLease = step.process === previous.process && !leasePerStepJobs.includes(step.job)
+    const minToken = previous.token + (mayBeSameLease ? 0 : 1)
+    expect(step.token, `tokens do not rise: ${bothSteps}`).toBeGreaterThanOrEqual(minToken)
   }
 }
 

@@ -2,7 +2,7 @@
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-defineEventTests('two-tenants', 'two tenants with the same names both work', USUAL_STORES, async (stage) => {
-  await Promise.all([stage.startTwo(), stage.start({ tenant: 'blog' })])
-  await stage.expectProgress('blog')
+defineEventTests('two-tenants', 'two tenants with the same names both work', USUAL_STORES, async (deployment) => {
+  await Promise.all([deployment.startTwo(), deployment.start({ tenant: 'blog' })])
+  await deployment.expectProgress('blog')
 })

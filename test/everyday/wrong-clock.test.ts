@@ -2,13 +2,18 @@
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
-defineEventTests('wrong-clock', 'processes with wrong clocks work beside each other', USUAL_STORES, async (stage) => {
-  let previous = await stage.start()
-  for (const clockOffsetMs of [7_200_000, -1_800_000, 100]) {
-    const next = await stage.start({ clockOffsetMs })
-    await stage.expectProgressIn(next)
-    await previous.stop()
-    await stage.expectProgress()
-    previous = next
-  }
-})
+defineEventTests(
+  'wrong-clock',
+  'processes with wrong clocks work beside each other',
+  USUAL_STORES,
+  async (deployment) => {
+    let previous = await deployment.start()
+    for (const clockOffsetMs of [7_200_000, -1_800_000, 100]) {
+      const next = await deployment.start({ clockOffsetMs })
+      await deployment.expectProgressIn(next)
+      await previous.stop()
+      await deployment.expectProgress()
+      previous = next
+    }
+  },
+)

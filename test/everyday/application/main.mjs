@@ -9,7 +9,7 @@ import { watchStalls } from './stalls.mjs'
 import { openStore, PG_OPTIONS } from './store.mjs'
 
 const settings = JSON.parse(process.argv[2])
-const { name, tenant, ttlMs, clockOffsetMs, shortLife } = settings
+const { name, tenant, ttlMs, clockOffsetMs, isShortLived } = settings
 
 // Loading takes long on a busy machine, and would delay the calls of features that have started.
 const modules = await Promise.all(settings.features.map((feature) => import(`./features/${feature}.mjs`)))
@@ -18,8 +18,8 @@ const realNow = Date.now
 Date.now = () => realNow() + clockOffsetMs
 
 /** In ms, on a clock that all processes of the machine share. */
-const now = () => Number(process.hrtime.bigint()) / 1e6
-watchStalls(now, (ms) => console.log(JSON.stringify({ type: 'stalled', at: now(), ms })))
+const nowMs = () => Number(process.hrtime.bigint()) / 1e6
+watchStalls(nowMs, (ms) => console.log(JSON.stringify({ type: 'stalled', atMs: nowMs(), ms })))
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5, ...PG_OPTIONS }).on('error', () => {})
@@ -31,14 +31,14 @@ const redis = new Redis(settings.redisUrl, {
   socketTimeout: 5_000,
   reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message),
 }).on('error', () => {})
-const { store, mysql, mongodb, end } = await openStore(settings, storeRedis)
+const { store, mysql, mongodb, closeClients } = await openStore(settings, storeRedis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
 /** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
 async function runFeature(feature, index) {
   const { run, runOnce } = modules[index]
-  const log = (type, fields) => console.log(JSON.stringify({ feature, type, at: now(), ...fields }))
-  await (shortLife ? runOnce : run)({
+  const log = (type, fields) => console.log(JSON.stringify({ feature, type, atMs: nowMs(), ...fields }))
+  await (isShortLived ? runOnce : run)({
     settings,
     leases,
     store,
@@ -48,7 +48,7 @@ async function runFeature(feature, index) {
     mysql,
     mongodb,
     log,
-    now,
+    nowMs,
 
     stopping: stopping.signal,
   })
@@ -70,8 +70,8 @@ if (settings.usesShutdownOnSignals) {
 process.once('disconnect', () => process.exit(1))
 process.on('message', async (message) => {
   if (message !== 'use up the pool') return
-  const held = await Promise.all(Array.from({ length: pool.options.max }, () => pool.connect()))
-  process.once('message', () => held.map((connection) => connection.release()))
+  const heldConnections = await Promise.all(Array.from({ length: pool.options.max }, () => pool.connect()))
+  process.once('message', () => heldConnections.map((connection) => connection.release()))
   process.send('used up')
 })
 process.channel.unref()
@@ -79,5 +79,5 @@ process.send('started')
 
 const finished = Promise.all(settings.features.map(runFeature))
   .then(close)
-  .then(() => Promise.all([end(), pool.end(), storeRedis.close(), redis.disconnect()]))
+  .then(() => Promise.all([closeClients(), pool.end(), storeRedis.close(), redis.disconnect()]))
 await finished

@@ -4,15 +4,15 @@ const TICK_MS = 100
 const STALL_MS = 500
 
 /** Calls `onStall` after each stall. Time in which the process computes is no stall. */
-export function watchStalls(now, onStall) {
+export function watchStalls(nowMs, onStall) {
   const offCpuMs = () => {
     const { user, system } = process.cpuUsage()
-    return now() - (user + system) / 1_000
+    return nowMs() - (user + system) / 1_000
   }
-  let last = offCpuMs()
+  let latestMs = offCpuMs()
   setInterval(() => {
-    const before = last
-    last = offCpuMs()
-    if (last - before > TICK_MS + STALL_MS) onStall(Math.round(last - before - TICK_MS))
+    const previousMs = latestMs
+    latestMs = offCpuMs()
+    if (latestMs - previousMs > TICK_MS + STALL_MS) onStall(Math.round(latestMs - previousMs - TICK_MS))
   }, TICK_MS).unref()
 }

@@ -11,23 +11,23 @@ export const PG_OPTIONS = { query_timeout: 5_000 }
 const OPENERS = {
   async postgres([url]) {
     const pool = new (await import('pg')).default.Pool({ connectionString: url, max: 3 }).on('error', ignore)
-    return { store: (await import('holdfast/postgres')).postgresStore(pool), end: () => pool.end() }
+    return { store: (await import('holdfast/postgres')).postgresStore(pool), closeClients: () => pool.end() }
   },
   async redis(_, { storeRedis }) {
-    return { store: (await import('holdfast/redis')).redisStore(storeRedis), end: ignore }
+    return { store: (await import('holdfast/redis')).redisStore(storeRedis), closeClients: ignore }
   },
   async quorum(urls) {
     const { Redis } = await import('ioredis')
     const { redisConnection, redisStore } = await import('holdfast/redis')
     const connections = urls.map((url) => redisConnection(() => new Redis(url)))
     const store = (await import('holdfast/quorum')).quorumStore(connections.map((one) => redisStore(one)))
-    return { store, end: () => connections.map((one) => one.close()) }
+    return { store, closeClients: () => connections.map((one) => one.close()) }
   },
   async mysql([url]) {
     const { createPool } = await import('mysql2/promise')
     const [storePool, mysql] = [createPool(url), createPool(url)]
-    const end = () => Promise.allSettled([storePool.end(), mysql.end()])
-    return { store: (await import('holdfast/mysql')).mysqlStore(storePool), mysql, end }
+    const closeClients = () => Promise.allSettled([storePool.end(), mysql.end()])
+    return { store: (await import('holdfast/mysql')).mysqlStore(storePool), mysql, closeClients }
   },
   async mongodb(urls) {
     // The driver learns the members' own addresses from any of them, and then bypasses the proxies.
@@ -37,23 +37,32 @@ const OPENERS = {
       heartbeatFrequencyMS: 2_000,
     })
     const mongodb = client.db()
-    return { store: (await import('holdfast/mongodb')).mongodbStore(mongodb), mongodb, end: () => client.close() }
+    return {
+      store: (await import('holdfast/mongodb')).mongodbStore(mongodb),
+      mongodb,
+      closeClients: () => client.close(),
+    }
   },
   async etcd(endpoints) {
-    return { store: (await import('holdfast/etcd')).etcdStore({ endpoints }), end: ignore }
+    return { store: (await import('holdfast/etcd')).etcdStore({ endpoints }), closeClients: ignore }
   },
   async kubernetes([url], { mount }) {
     const { inClusterLeases } = await import('holdfast/kubernetes/in-cluster')
     const api = inClusterLeases({ folder: mount, host: '127.0.0.1', port: Number(new URL(url).port) })
     const store = (await import('holdfast/kubernetes')).kubernetesStore(api, { namespace: api.namespace })
-    return { store, end: () => api.close() }
+    return { store, closeClients: () => api.close() }
   },
   async nats(servers) {
     const { connect } = await import('@nats-io/transport-node')
-    const advised = { maxReconnectAttempts: -1, ignoreAuthErrorAbort: true, timeout: 5_000, pingInterval: 3_000 }
-    const connection = await connect({ servers, ...advised, ignoreClusterUpdates: true, noRandomize: true })
+    const recommendedOptions = {
+      maxReconnectAttempts: -1,
+      ignoreAuthErrorAbort: true,
+      timeout: 5_000,
+      pingInterval: 3_000,
+    }
+    const connection = await connect({ servers, ...recommendedOptions, ignoreClusterUpdates: true, noRandomize: true })
     const bucket = await new (await import('@nats-io/kv')).Kvm(connection).create('leases')
-    return { store: (await import('holdfast/nats')).natsStore(bucket), end: () => connection.close() }
+    return { store: (await import('holdfast/nats')).natsStore(bucket), closeClients: () => connection.close() }
   },
 }
 

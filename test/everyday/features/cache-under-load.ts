@@ -3,7 +3,7 @@ import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 
 /** Each of the 20 keys has one running load. A load that has timed out can leave its query behind. */
-const RUNNING_MAX = 100
+const MAX_RUNNING_QUERIES = 100
 
 export default {
   runsIn: ({ event }) => event === 'outage-under-load',
@@ -13,11 +13,11 @@ export default {
   jobs: ['memory', 'redis'],
 
   expectSafe({ lines }) {
-    expect(lines.filter(({ type, running }) => type === 'query' && running > RUNNING_MAX)).toEqual([])
+    expect(lines.filter(({ type, running }) => type === 'query' && running > MAX_RUNNING_QUERIES)).toEqual([])
     for (const job of ['memory', 'redis']) {
       const rounds = lines.filter((line) => line.job === job && line.type !== 'query')
-      const firstNew = rounds.find(({ type, lowest }) => type === 'done' && lowest === 1)?.at ?? 0
-      expect(rounds.filter(({ from, lowest }) => from > firstNew && lowest === 0)).toEqual([])
+      const firstNewHitMs = rounds.find(({ type, lowestValue }) => type === 'done' && lowestValue === 1)?.atMs ?? 0
+      expect(rounds.filter(({ startMs, lowestValue }) => startMs > firstNewHitMs && lowestValue === 0)).toEqual([])
     }
   },
 

@@ -2,8 +2,8 @@
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 
-const DOWN = 'HOLDFAST_CACHE_DOWN'
-const DELAYED = 'HOLDFAST_INVALIDATION_DELAYED'
+const CACHE_DOWN = 'HOLDFAST_CACHE_DOWN'
+const INVALIDATION_DELAYED = 'HOLDFAST_INVALIDATION_DELAYED'
 
 export default {
   // The cache is in Redis. It also runs beside the quorum's silent member.
@@ -14,27 +14,27 @@ export default {
   expectSafe({ lines, tenant, event, storeWasUnsafe }) {
     const writes = lines.filter(({ type }) => type === 'done')
     for (const read of lines.filter(({ type }) => type === 'read')) {
-      expect([read.of, typeof read.n]).toEqual([tenant, 'number'])
-      if (event === 'planned-failover' && storeWasUnsafe(read.from)) continue
-      const missed = writes.find(({ id, n, at }) => id === read.id && at < read.from && n > read.n)
-      expect(missed, `an old value: ${JSON.stringify(read)}`).toBeUndefined()
+      expect([read.rowTenant, typeof read.n]).toEqual([tenant, 'number'])
+      if (event === 'planned-failover' && storeWasUnsafe(read.startMs)) continue
+      const missedWrite = writes.find(({ id, n, atMs }) => id === read.id && atMs < read.startMs && n > read.n)
+      expect(missedWrite, `an old value: ${JSON.stringify(read)}`).toBeUndefined()
     }
   },
 
   warnings({ event, store }) {
     switch (event) {
       case 'silent-member':
-        return store === 'redis' ? { must: [DOWN, DELAYED] } : {}
+        return store === 'redis' ? { must: [CACHE_DOWN, INVALIDATION_DELAYED] } : {}
       case 'server-restart':
       case 'changed-credentials':
-        return { must: [DOWN, DELAYED] }
+        return { must: [CACHE_DOWN, INVALIDATION_DELAYED] }
       case 'full-server':
-        return { may: ['HOLDFAST_CACHE_FULL', DOWN, DELAYED] }
+        return { may: ['HOLDFAST_CACHE_FULL', CACHE_DOWN, INVALIDATION_DELAYED] }
       case 'planned-failover':
       case 'failover-at-one-address':
       case 'half-open-connections':
       case 'slow-server':
-        return { may: [DOWN, DELAYED] }
+        return { may: [CACHE_DOWN, INVALIDATION_DELAYED] }
       default:
         return {}
     }

@@ -4,7 +4,7 @@ import { EXIT } from '../../../src/cli/exit.js'
 import type { EventName, Feature } from '../feature.js'
 
 /** Events in which the store fails, so that a job can be ended or not started. */
-const OUTAGES: readonly EventName[] = [
+const OUTAGE_EVENTS: readonly EventName[] = [
   'server-restart',
   'planned-failover',
   'failover-at-one-address',
@@ -14,7 +14,7 @@ const OUTAGES: readonly EventName[] = [
   'full-server',
   'changed-credentials',
 ]
-const STOPPED = EXIT.signalled + 15
+const SIGTERM_EXIT_CODE = EXIT.signalled + 15
 
 export default {
   // Each run starts two more processes, so most events use only Redis.
@@ -26,22 +26,23 @@ export default {
   jobs: ['backup'],
 
   expectSafe({ lines, event, storeWasUnsafe, hasStalled }) {
-    const answers = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))
-    for (const answer of answers) {
-      const rival = answers.find(
-        ({ token, at, process }) =>
-          (token > answer.token && at < answer.from) || (token === answer.token && process !== answer.process),
+    const responses = lines.filter(({ type, atMs }) => type === 'done' && !storeWasUnsafe(atMs))
+    for (const response of responses) {
+      const overlapping = responses.find(
+        ({ token, atMs, process }) =>
+          (token > response.token && atMs < response.startMs) ||
+          (token === response.token && process !== response.process),
       )
-      expect(rival, `two jobs at once, beside ${JSON.stringify(answer)}`).toBeUndefined()
+      expect(overlapping, `two jobs at once, beside ${JSON.stringify(response)}`).toBeUndefined()
     }
-    const ends = lines.filter(({ type }) => type === 'ended')
-    for (const { code, signal, stderr } of ends) {
-      const isOrderly = code === EXIT.ok || code === STOPPED || signal === 'SIGTERM'
-      if (!hasStalled && !OUTAGES.includes(event))
-        expect({ isOrderly, stderr }).toEqual({ isOrderly: true, stderr: '' })
-      else if (!isOrderly) expect(`${code} ${stderr}`).toMatch(/^(69|79) holdfast: \S/)
+    const exits = lines.filter(({ type }) => type === 'ended')
+    for (const { code, signal, stderr } of exits) {
+      const isCleanExit = code === EXIT.ok || code === SIGTERM_EXIT_CODE || signal === 'SIGTERM'
+      if (!hasStalled && !OUTAGE_EVENTS.includes(event))
+        expect({ isCleanExit, stderr }).toEqual({ isCleanExit: true, stderr: '' })
+      else if (!isCleanExit) expect(`${code} ${stderr}`).toMatch(/^(69|79) holdfast: \S/)
     }
-    if (event === 'server-restart') expect(ends.map(({ code }) => code)).toContain(EXIT.lost)
+    if (event === 'server-restart') expect(exits.map(({ code }) => code)).toContain(EXIT.lost)
   },
 
   warnings: () => ({}),

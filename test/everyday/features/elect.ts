@@ -5,8 +5,8 @@ import { expectMutualExclusion, storeFaultWarnings } from '../turns.js'
 export default {
   jobs: ['mailer'],
   expectSafe: expectMutualExclusion,
-  warnings: (scene) =>
-    scene.event === 'hung-work'
+  warnings: (scenario) =>
+    scenario.event === 'hung-work'
       ? { must: ['HOLDFAST_LEASE_LOST', 'HOLDFAST_WORK_OVERDUE'] }
-      : { may: storeFaultWarnings(scene) },
+      : { may: storeFaultWarnings(scenario) },
 } satisfies Feature

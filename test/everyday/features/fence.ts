@@ -9,24 +9,28 @@ export default {
 
   expectSafe({ lines, storeWasUnsafe, event, store }) {
     // An old snapshot of Redis has an old fence, which admits a stale write until the next holder has written.
-    const types = event === 'server-restart' && store === 'redis' ? ['done'] : ['done', 'stale write']
-    const writes = lines.filter(({ type, at, from }) => types.includes(type) && ![from, at].some(storeWasUnsafe))
+    const checkedTypes = event === 'server-restart' && store === 'redis' ? ['done'] : ['done', 'stale write']
+    const writes = lines.filter(
+      ({ type, atMs, startMs }) => checkedTypes.includes(type) && ![startMs, atMs].some(storeWasUnsafe),
+    )
     for (const write of writes) {
-      const higher = writes.find(({ at, token }) => at < write.from && token > write.token)
-      expect(higher, `admitted after a higher token: ${JSON.stringify(write)}`).toBeUndefined()
+      const earlierHigherWrite = writes.find(({ atMs, token }) => atMs < write.startMs && token > write.token)
+      expect(earlierHigherWrite, `admitted after a higher token: ${JSON.stringify(write)}`).toBeUndefined()
     }
   },
 
-  warnings: (scene) => ({
+  warnings: (scenario) => ({
     may: [
-      ...Object.values(lock.warnings(scene)).flat(),
+      ...Object.values(lock.warnings(scenario)).flat(),
       // A transaction of three slow round trips keeps the next holder waiting for over 5 seconds.
-      ...(scene.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
+      ...(scenario.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
       // The server keeps the transaction of a half-open connection, until the next holder or a time limit ends it.
-      ...(scene.event === 'half-open-connections' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
-      ...(scene.event === 'half-open-connections' ? ['HOLDFAST_COMMIT_OVERDUE', 'HOLDFAST_FENCE_OVERDUE'] : []),
+      ...(scenario.event === 'half-open-connections' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
+      ...(scenario.event === 'half-open-connections' ? ['HOLDFAST_COMMIT_OVERDUE', 'HOLDFAST_FENCE_OVERDUE'] : []),
       // MongoDB keeps the open transaction of a killed process until its time limit.
-      ...(PROCESS_KILL_EVENTS.includes(scene.event) && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
+      ...(PROCESS_KILL_EVENTS.includes(scenario.event) && scenario.store === 'mongodb'
+        ? ['HOLDFAST_FENCE_BLOCKED']
+        : []),
     ],
   }),
 } satisfies Feature

@@ -2,13 +2,19 @@
 import { expect } from 'vitest'
 import type { EventName, Feature } from '../feature.js'
 
-const LOST = 'HOLDFAST_CHANGES_LOST'
-const FAILING = 'HOLDFAST_FOLLOW_FAILING'
-const REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
-const CACHE_TROUBLE = ['HOLDFAST_CACHE_DOWN', 'HOLDFAST_LOAD_FAILED']
+const CHANGES_LOST = 'HOLDFAST_CHANGES_LOST'
+const FOLLOW_FAILING = 'HOLDFAST_FOLLOW_FAILING'
+const TABLES_REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
+const CACHE_WARNINGS = ['HOLDFAST_CACHE_DOWN', 'HOLDFAST_LOAD_FAILED']
 
 /** While no follower can read, a cache in Redis serves old values. */
-const OUTAGES: EventName[] = ['server-restart', 'half-open-connections', 'slow-server', 'busy-database', 'hung-work']
+const FOLLOWER_OUTAGE_EVENTS: EventName[] = [
+  'server-restart',
+  'half-open-connections',
+  'slow-server',
+  'busy-database',
+  'hung-work',
+]
 
 export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
@@ -18,36 +24,39 @@ export default {
   jobs: ['memory', 'redis'],
 
   expectSafe({ lines, event, storeWasUnsafeBetween, hasStalled }) {
-    const stale = lines.filter(
-      ({ type, job, at, committedAt }) =>
+    const staleReads = lines.filter(
+      ({ type, job, atMs, committedAtMs }) =>
         type === 'stale' &&
-        !storeWasUnsafeBetween(committedAt, at) &&
-        !(job === 'redis' && (hasStalled || OUTAGES.includes(event))),
+        !storeWasUnsafeBetween(committedAtMs, atMs) &&
+        !(job === 'redis' && (hasStalled || FOLLOWER_OUTAGE_EVENTS.includes(event))),
     )
-    expect(stale).toEqual([])
+    expect(staleReads).toEqual([])
   },
 
   warnings({ event, store }) {
     switch (event) {
       case 'hung-work':
-        return { must: [FAILING], may: [LOST] }
+        return { must: [FOLLOW_FAILING], may: [CHANGES_LOST] }
       case 'migration':
-        return { must: [LOST], may: [FAILING, REPAIRED] }
+        return { must: [CHANGES_LOST], may: [FOLLOW_FAILING, TABLES_REPAIRED] }
       case 'server-restart':
-        return { must: store === 'postgres' ? [FAILING] : [], may: [LOST, FAILING, ...CACHE_TROUBLE] }
+        return {
+          must: store === 'postgres' ? [FOLLOW_FAILING] : [],
+          may: [CHANGES_LOST, FOLLOW_FAILING, ...CACHE_WARNINGS],
+        }
       case 'planned-failover':
       case 'failover-at-one-address':
       case 'half-open-connections':
       case 'restored-backup':
       case 'full-server':
-        return { may: [LOST, FAILING, ...CACHE_TROUBLE] }
+        return { may: [CHANGES_LOST, FOLLOW_FAILING, ...CACHE_WARNINGS] }
       case 'slow-server':
       case 'changed-credentials':
-        return { may: [FAILING, ...CACHE_TROUBLE] }
+        return { may: [FOLLOW_FAILING, ...CACHE_WARNINGS] }
       // The follower shares the application's pool.
       case 'busy-database':
       case 'tenfold-keys':
-        return { may: [FAILING] }
+        return { may: [FOLLOW_FAILING] }
       default:
         return {}
     }

@@ -2,9 +2,9 @@
 import type { Feature } from '../feature.js'
 import { expectMutualExclusion } from '../turns.js'
 
-const LOST = 'HOLDFAST_LEASE_LOST'
-const FAILING = 'HOLDFAST_STORE_FAILING'
-const REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
+const LEASE_LOST = 'HOLDFAST_LEASE_LOST'
+const STORE_FAILING = 'HOLDFAST_STORE_FAILING'
+const TABLES_REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
 
 export default {
   jobs: ['orders', 'import'],
@@ -14,26 +14,28 @@ export default {
   warnings({ event, store }) {
     switch (event) {
       case 'hung-work':
-        return { must: [LOST] }
+        return { must: [LEASE_LOST] }
       case 'server-restart':
-        return { must: [LOST, FAILING] }
+        return { must: [LEASE_LOST, STORE_FAILING] }
       case 'planned-failover':
       case 'failover-at-one-address':
       case 'slow-server':
       case 'restored-backup':
-        return { may: [LOST, FAILING] }
+        return { may: [LEASE_LOST, STORE_FAILING] }
       case 'half-open-connections':
         // The clients of Redis and NATS have one connection, and replace it only after more than a TTL.
-        return store === 'redis' || store === 'nats' ? { must: [LOST], may: [FAILING] } : { may: [LOST, FAILING] }
+        return store === 'redis' || store === 'nats'
+          ? { must: [LEASE_LOST], may: [STORE_FAILING] }
+          : { may: [LEASE_LOST, STORE_FAILING] }
       case 'silent-member':
         // The NATS client leaves a silent server only after several pings.
-        return store === 'nats' ? { may: [FAILING] } : {}
+        return store === 'nats' ? { may: [STORE_FAILING] } : {}
       case 'migration':
-        return { must: store === 'redis' || store === 'mongodb' ? [LOST] : [LOST, REPAIRED] }
+        return { must: store === 'redis' || store === 'mongodb' ? [LEASE_LOST] : [LEASE_LOST, TABLES_REPAIRED] }
       case 'full-server':
-        return { may: [FAILING] }
+        return { may: [STORE_FAILING] }
       case 'changed-credentials':
-        return { must: [FAILING] }
+        return { must: [STORE_FAILING] }
       default:
         return {}
     }

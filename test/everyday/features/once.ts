@@ -8,17 +8,17 @@ export default {
   jobs: ['payments'],
 
   expectSafe({ lines, storeWasUnsafe, event, store }) {
-    const ofPayments = lines.filter(({ type }) => type === 'charged' || type === 'done')
-    let repeated = 0
-    for (const key of new Set(ofPayments.map((line) => line.key))) {
-      const ofKey = ofPayments.filter((line) => line.key === key)
-      if (ofKey.some(({ at }) => storeWasUnsafe(at))) continue
-      const chargers = ofKey.filter(({ type }) => type === 'charged').map(({ process }) => process)
-      if (chargers.length > 1) repeated++
-      for (const { type, receipt } of ofKey) if (type === 'done') expect(chargers).toContain(receipt)
+    const paymentLines = lines.filter(({ type }) => type === 'charged' || type === 'done')
+    let doubleCharges = 0
+    for (const key of new Set(paymentLines.map((line) => line.key))) {
+      const keyLines = paymentLines.filter((line) => line.key === key)
+      if (keyLines.some(({ atMs }) => storeWasUnsafe(atMs))) continue
+      const chargingProcesses = keyLines.filter(({ type }) => type === 'charged').map(({ process }) => process)
+      if (chargingProcesses.length > 1) doubleCharges++
+      for (const { type, receipt } of keyLines) if (type === 'done') expect(chargingProcesses).toContain(receipt)
     }
     // An old snapshot of Redis lacks the records of the payments that were in progress, one for each process.
-    expect(repeated).toBeLessThanOrEqual(event === 'server-restart' && store === 'redis' ? 2 : 0)
+    expect(doubleCharges).toBeLessThanOrEqual(event === 'server-restart' && store === 'redis' ? 2 : 0)
   },
 
   warnings: ({ event }) => ({

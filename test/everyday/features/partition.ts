@@ -7,6 +7,6 @@ export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'mysql', 'mongodb'].includes(store),
   jobs: ['orders-0', 'orders-1'],
   expectSafe: expectMutualExclusion,
-  warnings: (scene) =>
-    scene.event === 'hung-work' ? { must: ['HOLDFAST_MOVE_BLOCKED'] } : { may: storeFaultWarnings(scene) },
+  warnings: (scenario) =>
+    scenario.event === 'hung-work' ? { must: ['HOLDFAST_MOVE_BLOCKED'] } : { may: storeFaultWarnings(scenario) },
 } satisfies Feature

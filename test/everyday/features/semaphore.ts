@@ -9,14 +9,16 @@ export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'mysql', 'mongodb'].includes(store),
 
   expectSafe({ lines, storeWasUnsafe }) {
-    const steps = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))
+    const steps = lines.filter(({ type, atMs }) => type === 'done' && !storeWasUnsafe(atMs))
     for (const step of steps) {
-      const together = steps.filter(({ key, from, to }) => key === step.key && from <= step.from && step.from < to)
-      const limit = Math.min(...together.map((other) => other.limit))
-      expect(together.length, `too many holders: ${JSON.stringify(together)}`).toBeLessThanOrEqual(limit)
-      expect(new Set(together.map(({ token }) => token)).size).toBe(together.length)
+      const concurrent = steps.filter(
+        ({ key, startMs, endMs }) => key === step.key && startMs <= step.startMs && step.startMs < endMs,
+      )
+      const limit = Math.min(...concurrent.map((other) => other.limit))
+      expect(concurrent.length, `too many holders: ${JSON.stringify(concurrent)}`).toBeLessThanOrEqual(limit)
+      expect(new Set(concurrent.map(({ token }) => token)).size).toBe(concurrent.length)
     }
   },
 
-  warnings: (scene) => ({ may: Object.values(lock.warnings(scene)).flat() }),
+  warnings: (scenario) => ({ may: Object.values(lock.warnings(scenario)).flat() }),
 } satisfies Feature

@@ -10,21 +10,21 @@ export default {
   jobs: ['settlement'],
 
   async expectSafe({ lines, tenant, pool, storeWasUnsafe }) {
-    const stored = 'select time::float8, token::float8, fee from settlements where tenant = $1 order by id'
-    const { rows } = await pool.query(stored, [tenant])
-    const confirmed = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))
+    const sql = 'select time::float8, token::float8, fee from settlements where tenant = $1 order by id'
+    const { rows } = await pool.query(sql, [tenant])
+    const confirmed = lines.filter(({ type, atMs }) => type === 'done' && !storeWasUnsafe(atMs))
     for (const { time, token } of confirmed) {
       expect(rows.filter((row) => row.time === time)).toContainEqual({ time, token, fee: `fee of ${tenant}` })
     }
-    const safe = rows.filter((row) => confirmed.some(({ token }) => token === row.token))
-    const [times, tokens] = [safe.map(({ time }) => time), safe.map(({ token }) => token)]
+    const confirmedRows = rows.filter((row) => confirmed.some(({ token }) => token === row.token))
+    const [times, tokens] = [confirmedRows.map(({ time }) => time), confirmedRows.map(({ token }) => token)]
     expect(times).toEqual([...new Set(times)])
     expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b))
   },
 
-  warnings: (scene) => ({
-    may: [schedule, ...(scene.store === 'redis' ? [cache] : [])].flatMap((feature) =>
-      Object.values(feature.warnings(scene)).flat(),
+  warnings: (scenario) => ({
+    may: [schedule, ...(scenario.store === 'redis' ? [cache] : [])].flatMap((feature) =>
+      Object.values(feature.warnings(scenario)).flat(),
     ),
   }),
 } satisfies Feature

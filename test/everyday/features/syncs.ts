@@ -6,32 +6,33 @@ import { storeFaultWarnings } from '../turns.js'
 import lock from './lock.js'
 import schedule from './schedule.js'
 
-const ATTEMPTS = 3
+const MAX_ATTEMPTS = 3
 
 /** A run whose end is not recorded counts as interrupted, and starts again. */
-const mayCutOff = (scene: Scenario) => scene.event === 'crash-loop' || storeFaultWarnings(scene).length > 0
+const mayInterruptRuns = (scenario: Scenario) =>
+  scenario.event === 'crash-loop' || storeFaultWarnings(scenario).length > 0
 
-const isSameAttempt = (a: LogLine, b: LogLine) => a.id === b.id && a.from === b.from
+const isSameAttempt = (a: LogLine, b: LogLine) => a.id === b.id && a.startMs === b.startMs
 
-function assertLimit(worked: readonly LogLine[]): void {
-  for (const { from, limit } of worked) {
-    const together = worked.filter((other) => other.from <= from && from < other.to)
-    const all = JSON.stringify(together)
-    expect(together.length, `too many working runs: ${all}`).toBeLessThanOrEqual(limit)
-    expect(new Set(together.map(({ id }) => id)).size, `two runs of one entry: ${all}`).toBe(together.length)
+function expectWithinLimit(finishedRuns: readonly LogLine[]): void {
+  for (const { startMs, limit } of finishedRuns) {
+    const concurrent = finishedRuns.filter((other) => other.startMs <= startMs && startMs < other.endMs)
+    const details = JSON.stringify(concurrent)
+    expect(concurrent.length, `too many working runs: ${details}`).toBeLessThanOrEqual(limit)
+    expect(new Set(concurrent.map(({ id }) => id)).size, `two runs of one entry: ${details}`).toBe(concurrent.length)
   }
 }
 
-function assertAttempts(lines: readonly LogLine[]): void {
+function expectOnlyReportedRetries(lines: readonly LogLine[]): void {
   const starts = lines.filter(({ type }) => type === 'started')
   const find = (type: string, start: LogLine) => lines.find((line) => line.type === type && isSameAttempt(line, start))
   for (const start of starts) {
-    const series = starts.filter(({ id, time }) => id === start.id && time === start.time)
-    const all = JSON.stringify(series)
-    expect(series.length, `too many attempts: ${all}`).toBeLessThanOrEqual(ATTEMPTS)
-    if (find('worked', start)?.fails) expect(find('reported', start), `an unreported failure: ${all}`).toBeDefined()
-    if (series.some(({ from }) => from > start.from))
-      expect(find('reported', start)?.retryInMs, `a start that no failure announced: ${all}`).toBeDefined()
+    const attempts = starts.filter(({ id, time }) => id === start.id && time === start.time)
+    const details = JSON.stringify(attempts)
+    expect(attempts.length, `too many attempts: ${details}`).toBeLessThanOrEqual(MAX_ATTEMPTS)
+    if (find('worked', start)?.fails) expect(find('reported', start), `an unreported failure: ${details}`).toBeDefined()
+    if (attempts.some(({ startMs }) => startMs > start.startMs))
+      expect(find('reported', start)?.retryInMs, `a start that no failure announced: ${details}`).toBeDefined()
   }
 }
 
@@ -52,18 +53,20 @@ export default {
 
   expectSafe(evidence) {
     const { lines, storeWasUnsafe, killed } = evidence
-    assertLimit(lines.filter(({ type, from, to }) => type === 'worked' && ![from, to].some(storeWasUnsafe)))
+    expectWithinLimit(
+      lines.filter(({ type, startMs, endMs }) => type === 'worked' && ![startMs, endMs].some(storeWasUnsafe)),
+    )
     // A kill can cut a run off in any scene.
-    if (!mayCutOff(evidence)) assertAttempts(lines.filter(({ process }) => !killed.includes(process)))
+    if (!mayInterruptRuns(evidence)) expectOnlyReportedRetries(lines.filter(({ process }) => !killed.includes(process)))
   },
 
-  warnings(scene) {
-    const { must = [], may = [] } = schedule.warnings(scene)
-    const cannotList = scene.event === 'changed-credentials' && scene.store === 'postgres'
+  warnings(scenario) {
+    const { must = [], may = [] } = schedule.warnings(scenario)
+    const cannotList = scenario.event === 'changed-credentials' && scenario.store === 'postgres'
     // A busy machine reaches the next time, two seconds later, before a further attempt.
     return {
       must: cannotList ? ['HOLDFAST_WORK_FAILED'] : must,
-      may: [...may, ...Object.values(lock.warnings(scene)).flat(), 'HOLDFAST_RUN_GIVEN_UP'],
+      may: [...may, ...Object.values(lock.warnings(scenario)).flat(), 'HOLDFAST_RUN_GIVEN_UP'],
     }
   },
 } satisfies Feature

@@ -2,7 +2,7 @@
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 
-const FAILED = 'HOLDFAST_SAVE_FAILED'
+const SAVE_FAILED = 'HOLDFAST_SAVE_FAILED'
 
 export default {
   // The journal is in the application's Postgres, which an event strikes only if it is the lease store too.
@@ -13,15 +13,15 @@ export default {
 
   async expectSafe({ lines, tenant, pool, event }) {
     const { rows } = await pool.query('select key, n from counts where tenant = $1 order by place', [tenant])
-    const saved = new Map<string, number[]>()
-    for (const { key, n } of rows) saved.set(key, [...(saved.get(key) ?? []), n])
-    for (const [key, values] of saved) {
+    const savedByKey = new Map<string, number[]>()
+    for (const { key, n } of rows) savedByKey.set(key, [...(savedByKey.get(key) ?? []), n])
+    for (const [key, values] of savedByKey) {
       expect(key.split('/')[0]).toBe(tenant)
       expect(values).toEqual([...new Set(values)].sort((a, b) => a - b))
     }
     // A dropped journal, an abandoned primary and a restore lose values.
     if (['migration', 'planned-failover', 'restored-backup'].includes(event)) return
-    expect(lines.filter(({ type, key, n }) => type === 'confirmed' && !saved.get(key)?.includes(n))).toEqual([])
+    expect(lines.filter(({ type, key, n }) => type === 'confirmed' && !savedByKey.get(key)?.includes(n))).toEqual([])
   },
 
   warnings({ event }) {
@@ -29,15 +29,15 @@ export default {
       case 'hung-work':
       case 'server-restart':
       case 'changed-credentials':
-        return { must: [FAILED] }
+        return { must: [SAVE_FAILED] }
       case 'migration':
-        return { must: ['HOLDFAST_TABLES_REPAIRED'], may: [FAILED] }
+        return { must: ['HOLDFAST_TABLES_REPAIRED'], may: [SAVE_FAILED] }
       case 'planned-failover':
       case 'failover-at-one-address':
       case 'half-open-connections':
       case 'slow-server':
       case 'restored-backup':
-        return { may: [FAILED] }
+        return { may: [SAVE_FAILED] }
       default:
         return {}
     }

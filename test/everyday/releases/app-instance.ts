@@ -22,26 +22,37 @@ type Api = typeof import('../../../src/index.js') &
   typeof import('../../../src/stores/postgres/index.js') &
   typeof import('../../../src/stores/redis/index.js') &
   typeof import('../../../src/stores/sqlite/index.js')
-const ENTRIES = ['', '/cache', '/http', '/idempotency', '/etcd', '/mongodb', '/mysql', '/postgres', '/redis', '/sqlite']
+const ENTRY_POINTS = [
+  '',
+  '/cache',
+  '/http',
+  '/idempotency',
+  '/etcd',
+  '/mongodb',
+  '/mysql',
+  '/postgres',
+  '/redis',
+  '/sqlite',
+]
 
 export type StoreName = StoreKind | 'sqlite'
 export type AppInstance = Awaited<ReturnType<typeof openInstance>>
 
 /** Writes through a fence. In a database server, the transaction stays open while `work` runs. */
-type Fenced = (grant: Grant, work?: () => unknown) => Promise<unknown>
+type FencedWrite = (grant: Grant, work?: () => unknown) => Promise<unknown>
 
 /** `root` is the folder of the build, and `folder` has the files of SQLite. */
 export async function openInstance(root: string, holder: string, kind: StoreName, servers: Servers, folder: string) {
   const require = createRequire(join(root, 'package.json'))
-  const api: Api = Object.assign({}, ...ENTRIES.map((entry) => require(`holdfast${entry}`)))
+  const api: Api = Object.assign({}, ...ENTRY_POINTS.map((entry) => require(`holdfast${entry}`)))
   const pool = new pg.Pool({ connectionString: servers.postgres.url }).on('error', () => {})
   const redis = new Redis(serverUrl('redis', servers.redis.port))
-  const db = new DatabaseSync(join(folder, 'shop.db'))
-  const file = { path: join(folder, 'leases.db'), Database: DatabaseSync }
+  const sqliteDb = new DatabaseSync(join(folder, 'shop.db'))
+  const sqliteOptions = { path: join(folder, 'leases.db'), Database: DatabaseSync }
   const storeUrls = kind === 'sqlite' ? [] : servers.members.map(({ port }) => serverUrl(kind, port))
-  const { store, mysql, mongodb, end } =
+  const { store, mysql, mongodb, closeClients } =
     kind === 'sqlite'
-      ? { store: api.sqliteStore(file) }
+      ? { store: api.sqliteStore(sqliteOptions) }
       : await require(`./${STORE_MODULE_PATH}`).openStore(
           { store: kind, storeUrls, mount: servers.members[0]?.mount },
           redis,
@@ -49,31 +60,31 @@ export async function openInstance(root: string, holder: string, kind: StoreName
   const leases = api.createLeases({ store, holder, ttlMs: 120_000, callTimeoutMs: 30_000, onEvent() {} })
   const cache = api.createCache({ store: api.redisCacheStore(redis), storeTimeoutMs: 30_000, onEvent() {} })
 
-  const recordsOn: Partial<Record<StoreName, () => Records>> = {
+  const recordsByStore: Partial<Record<StoreName, () => Records>> = {
     postgres: () => api.postgresRecords(pool),
     redis: () => api.redisRecords(redis),
     mysql: () => api.mysqlRecords(mysql),
     mongodb: () => api.mongodbRecords(mongodb),
-    sqlite: () => api.sqliteRecords(file),
+    sqlite: () => api.sqliteRecords(sqliteOptions),
   }
-  const records = recordsOn[kind]?.()
+  const records = recordsByStore[kind]?.()
 
   const fenceEvents: FenceEvent[] = []
-  const reporting = { onEvent: (event: FenceEvent) => void fenceEvents.push(event) }
-  const fencedOn: Partial<Record<StoreName, Fenced>> = {
-    postgres: (grant, work) => api.postgresFence(reporting).transaction(pool, grant, () => work?.()),
-    mysql: (grant, work) => api.mysqlFence(reporting).transaction(mysql, grant, () => work?.()),
-    mongodb: (grant, work) => api.mongodbFence(mongodb, reporting).transaction(grant, () => work?.()),
+  const fenceOptions = { onEvent: (event: FenceEvent) => void fenceEvents.push(event) }
+  const fencedWriteByStore: Partial<Record<StoreName, FencedWrite>> = {
+    postgres: (grant, work) => api.postgresFence(fenceOptions).transaction(pool, grant, () => work?.()),
+    mysql: (grant, work) => api.mysqlFence(fenceOptions).transaction(mysql, grant, () => work?.()),
+    mongodb: (grant, work) => api.mongodbFence(mongodb, fenceOptions).transaction(grant, () => work?.()),
     redis: (grant) => api.redisFence(redis, { birthMark: false }).set(grant, 'ledger', ''),
     etcd: (grant) => api.etcdFence({ endpoints: storeUrls }).put(grant, 'ledger', ''),
-    sqlite: async (grant) => api.sqliteFence().transaction(db, grant, () => {}),
+    sqlite: async (grant) => api.sqliteFence().transaction(sqliteDb, grant, () => {}),
   }
 
   const isMysql = kind === 'mysql'
   /** The application's pool of MySQL if that is the store, and otherwise of Postgres. */
   const sql = isMysql ? mysql : pool
-  const admitted: Fenced = async (grant, work) => {
-    const fence = isMysql ? api.mysqlFence(reporting) : api.postgresFence(reporting)
+  const admitted: FencedWrite = async (grant, work) => {
+    const fence = isMysql ? api.mysqlFence(fenceOptions) : api.postgresFence(fenceOptions)
     await fence.install(sql)
     const tx = await (isMysql ? sql.getConnection() : sql.connect())
     try {
@@ -96,14 +107,14 @@ export async function openInstance(root: string, holder: string, kind: StoreName
     sql,
     // A case names the stores that have what it uses.
     records: records as Records,
-    fenced: fencedOn[kind] as Fenced,
+    fenced: fencedWriteByStore[kind] as FencedWrite,
     admitted,
     fenceEvents,
     changes: () => (isMysql ? api.mysqlChanges(sql) : api.postgresChanges(sql)),
     async close(): Promise<void> {
       // A failed case can leave leases behind. The clients must close even then.
       await Promise.allSettled([leases.close(), cache.close(), records?.close()])
-      await Promise.all([end?.(), pool.end(), redis.disconnect(), db.close()])
+      await Promise.all([closeClients?.(), pool.end(), redis.disconnect(), sqliteDb.close()])
     },
   }
 }

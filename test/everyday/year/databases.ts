@@ -42,12 +42,13 @@ export interface Database {
 type Query = (sql: string) => Promise<Record<string, unknown>[]>
 
 /** `columnsSql` lists all columns as `c`, with their tables as `t`. Instants end in `_us` or `_ms`, and are after 2001. */
-function tablesOf(query: Query, columnsSql: string): Pick<Database, 'age' | 'count'> {
+function sqlAgeAndCount(query: Query, columnsSql: string): Pick<Database, 'age' | 'count'> {
   return {
     async age(ms) {
       for (const { t, c } of await query(columnsSql)) {
-        const unit = { _us: 1_000, _ms: 1 }[String(c).slice(-3)]
-        if (unit !== undefined) await query(`update ${t} set ${c} = ${c} - ${ms * unit} where ${c} > ${1e12 * unit}`)
+        const unitsPerMs = { _us: 1_000, _ms: 1 }[String(c).slice(-3)]
+        if (unitsPerMs !== undefined)
+          await query(`update ${t} set ${c} = ${c} - ${ms * unitsPerMs} where ${c} > ${1e12 * unitsPerMs}`)
       }
     },
     async count() {
@@ -60,15 +61,15 @@ function tablesOf(query: Query, columnsSql: string): Pick<Database, 'age' | 'cou
   }
 }
 
-const columnsIn = (schema: string): string =>
+const listColumnsSql = (schema: string): string =>
   `select table_name as t, column_name as c from information_schema.columns where table_schema = '${schema}'`
 
 async function followOrders(cache: Cache, changes: ChangeSourceBackend, query: Query, orders: string[]): Promise<void> {
   await query('create table if not exists orders (id varchar(50))')
-  const seen = new Set<string>()
-  const follower = await cache.follow(changes, { orders: ({ id }) => seen.add(id) })
+  const seenIds = new Set<string>()
+  const follower = await cache.follow(changes, { orders: ({ id }) => seenIds.add(id) })
   await query(`insert into orders values ${orders.map((id) => `('${id}')`)}`)
-  await waitUntil('the cache has seen all orders', () => orders.every((id) => seen.has(id)))
+  await waitUntil('the cache has seen all orders', () => orders.every((id) => seenIds.has(id)))
   await follower.close()
   // A follower does this every 30 seconds.
   await (await changes.open(['orders'])).maintain()
@@ -82,7 +83,7 @@ async function postgres(): Promise<Database> {
   const fence = postgresFence()
   await fence.install(pool)
   return {
-    ...tablesOf(query, columnsIn('public')),
+    ...sqlAgeAndCount(query, listColumnsSql('public')),
     open: () => ({ store: postgresStore(pool), records: postgresRecords(pool) }),
     fence: (grant) => fence.transaction(pool, grant),
     pruneFence: (options) => fence.prune(pool, options),
@@ -103,7 +104,7 @@ async function mysql(): Promise<Database> {
   const fence = mysqlFence()
   await fence.install(pool)
   return {
-    ...tablesOf(query, columnsIn('test')),
+    ...sqlAgeAndCount(query, listColumnsSql('test')),
     open: () => ({ store: mysqlStore(pool), records: mysqlRecords(pool) }),
     fence: (grant) => fence.transaction(pool, grant),
     pruneFence: (options) => fence.prune(pool, options),
@@ -122,29 +123,30 @@ async function sqlite(): Promise<Database> {
     synchronous: 'normal',
   } as const
   await sqliteStore(options).close()
-  const [db, reader] = [new options.Database(join(folder, 'app.db')), new options.Database(options.path)]
+  const [appDb, leasesDb] = [new options.Database(join(folder, 'app.db')), new options.Database(options.path)]
   onTestFinished(() => {
-    for (const connection of [db, reader]) connection.close()
+    for (const connection of [appDb, leasesDb]) connection.close()
     removeFolder(folder)
   })
-  db.exec('PRAGMA synchronous = off')
+  appDb.exec('PRAGMA synchronous = off')
   const fence = sqliteFence()
-  fence.install(db)
+  fence.install(appDb)
   const columnsSql =
     "select s.name as t, i.name as c from sqlite_schema s, pragma_table_info(s.name) i where s.type = 'table'"
-  const tablesIn = (file: typeof db) => tablesOf(async (sql) => file.prepare(sql).all() as never, columnsSql)
+  const ageAndCountIn = (file: typeof appDb) =>
+    sqlAgeAndCount(async (sql) => file.prepare(sql).all() as never, columnsSql)
   return {
     open: () => ({ store: sqliteStore(options), records: sqliteRecords(options) }),
-    fence: (grant) => fence.transaction(db, grant),
-    pruneFence: (pruning) => fence.prune(db, pruning),
+    fence: (grant) => fence.transaction(appDb, grant),
+    pruneFence: (pruning) => fence.prune(appDb, pruning),
     async age(ms) {
-      await tablesIn(reader).age(ms)
-      const rows = reader.prepare('select key, ended from holdfast_lease where ended is not null').all()
+      await ageAndCountIn(leasesDb).age(ms)
+      const rows = leasesDb.prepare('select key, ended from holdfast_lease where ended is not null').all()
       for (const { key, ended } of rows as { key: string; ended: string }[]) {
-        reader.prepare('update holdfast_lease set ended = ? where key = ?').run(String(aged(ended, ms)), key)
+        leasesDb.prepare('update holdfast_lease set ended = ? where key = ?').run(String(ageValue(ended, ms)), key)
       }
     },
-    count: async () => ({ ...(await tablesIn(reader).count()), ...(await tablesIn(db).count()) }),
+    count: async () => ({ ...(await ageAndCountIn(leasesDb).count()), ...(await ageAndCountIn(appDb).count()) }),
   }
 }
 
@@ -152,17 +154,17 @@ async function mongodb(): Promise<Database> {
   const server = await MongodbServer.start()
   const client = server.client()
   onTestFinished(() => client.close().then(() => server.stop()))
-  const db = client.db('app')
-  const fence = mongodbFence(db)
+  const appDb = client.db('app')
+  const fence = mongodbFence(appDb)
   await fence.install()
   return {
-    open: () => ({ store: mongodbStore(db), records: mongodbRecords(db) }),
+    open: () => ({ store: mongodbStore(appDb), records: mongodbRecords(appDb) }),
     fence: (grant) => fence.transaction(grant),
     pruneFence: (options) => fence.prune(options),
     async age(ms) {
-      for (const collection of await db.collections()) {
+      for (const collection of await appDb.collections()) {
         const updates = (await collection.find({ stamp: { $exists: true } }).toArray()).map(({ _id, ...fields }) => {
-          const $set = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, aged(value, ms)]))
+          const $set = Object.fromEntries(Object.entries(fields).map(([name, value]) => [name, ageValue(value, ms)]))
           return { updateOne: { filter: { _id }, update: { $set } } }
         })
         if (updates.length > 0) await collection.bulkWrite(updates)
@@ -170,7 +172,7 @@ async function mongodb(): Promise<Database> {
     },
     async count() {
       const counts: Record<string, number> = {}
-      for (const collection of await db.collections())
+      for (const collection of await appDb.collections())
         counts[collection.collectionName] = await collection.countDocuments()
       return counts
     },
@@ -178,19 +180,19 @@ async function mongodb(): Promise<Database> {
 }
 
 /** In a stored value, an instant is a date or a number of 13 digits, also inside JSON. */
-function aged(value: unknown, ms: number): unknown {
+function ageValue(value: unknown, ms: number): unknown {
   if (value instanceof Date) return new Date(Number(value) - ms)
   if (typeof value === 'string')
     return value.replaceAll(/(?<=[:,])\d{13}\b/g, (instant) => String(Number(instant) - ms))
   return typeof value === 'number' && value > 1e12 && value < 1e13 ? value - ms : value
 }
 
-const AGE_KEYS = `for _, key in ipairs(redis.call('keys', '*')) do
+const AGE_KEYS_LUA = `for _, key in ipairs(redis.call('keys', '*')) do
   local leftMs = redis.call('pttl', key)
   if leftMs >= 0 then redis.call('pexpire', key, leftMs - ARGV[1]) end
 end`
 /** The members of a collection count, so that no single key can grow unseen. */
-const SIZES = `local commands, sizes = { hash = 'hlen', set = 'scard', zset = 'zcard', list = 'llen', stream = 'xlen' }, {}
+const KEY_SIZES_LUA = `local commands, sizes = { hash = 'hlen', set = 'scard', zset = 'zcard', list = 'llen', stream = 'xlen' }, {}
 for i, key in ipairs(redis.call('keys', '*')) do
   sizes[i] = { key, redis.call(commands[redis.call('type', key).ok] or 'exists', key) }
 end
@@ -212,10 +214,10 @@ async function redis(): Promise<Database> {
       await Promise.all(orders.map((id) => cached.get(id)))
       await Promise.all(orders.map((id, i) => (i % 2 === 0 ? cached.invalidate(id) : cache.invalidateTag(id))))
     },
-    age: async (ms) => void (await client.eval(AGE_KEYS, 0, ms)),
+    age: async (ms) => void (await client.eval(AGE_KEYS_LUA, 0, ms)),
     async count() {
       const counts: Record<string, number> = {}
-      for (const [key, size] of (await client.eval(SIZES, 0)) as [string, number][]) {
+      for (const [key, size] of (await client.eval(KEY_SIZES_LUA, 0)) as [string, number][]) {
         const pattern = key.replace(/[0-9a-f-]{36}/, '*')
         counts[pattern] = (counts[pattern] ?? 0) + size
       }

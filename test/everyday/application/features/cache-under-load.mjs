@@ -4,36 +4,36 @@ import { postgresChanges } from 'holdfast/postgres'
 import { redisCacheStore } from 'holdfast/redis'
 import { pause } from '../repeat.mjs'
 
-const KEYS = 20
+const KEY_COUNT = 20
 /** Each cache gets `KEYS` reads at this interval, or 200 a second. The pool answers 50 loads a second. */
 const ROUND_MS = 100
 
-async function serve({ settings, pool, storeRedis, log, now, stopping }, job) {
+async function serveReads({ settings, pool, storeRedis, log, nowMs, stopping }, job) {
   const store = redisCacheStore(storeRedis, { prefix: `${settings.tenant}:load:` })
   const cache = createCache(job === 'redis' ? { store, storeTimeoutMs: 5_000 } : {})
-  let queries = 0
+  let runningQueries = 0
   const rows = cache.namespace('rows', {
     // The entries in Redis expire during an outage. Those in memory are bypassed, because their follower is behind.
     ttlMs: job === 'redis' ? 4_000 : 600_000,
     async load(id) {
-      log('query', { job, running: ++queries })
+      log('query', { job, running: ++runningQueries })
       const query = pool.query('select n, pg_sleep(0.1) from read_often where id = $1', [id])
-      return (await query.finally(() => queries--)).rows[0].n
+      return (await query.finally(() => runningQueries--)).rows[0].n
     },
   })
   await cache.follow(postgresChanges(pool), { read_often: (row) => rows.invalidate(row.id) })
 
   /** The work is done when all keys are read without a load. */
-  async function round() {
-    const [from, { loads }] = [now(), rows.stats]
-    const values = await Promise.all(Array.from({ length: KEYS }, (_, id) => rows.get(id)))
-    log(rows.stats.loads === loads ? 'done' : 'read', { job, from, lowest: Math.min(...values) })
+  async function readAllKeys() {
+    const [startMs, { loads }] = [nowMs(), rows.stats]
+    const values = await Promise.all(Array.from({ length: KEY_COUNT }, (_, id) => rows.get(id)))
+    log(rows.stats.loads === loads ? 'done' : 'read', { job, startMs, lowestValue: Math.min(...values) })
   }
   // Users do not wait for each other, so a round begins although the previous one has not finished.
   const rounds = []
-  for (; !stopping.aborted; await pause(ROUND_MS, stopping)) rounds.push(round().catch(() => {}))
+  for (; !stopping.aborted; await pause(ROUND_MS, stopping)) rounds.push(readAllKeys().catch(() => {}))
   await Promise.all(rounds)
   await cache.close()
 }
 
-export const run = (app) => Promise.all(['memory', 'redis'].map((job) => serve(app, job)))
+export const run = (app) => Promise.all(['memory', 'redis'].map((job) => serveReads(app, job)))

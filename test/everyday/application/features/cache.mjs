@@ -4,7 +4,7 @@ import { redisCacheStore, redisConnection } from 'holdfast/redis'
 import { Cluster } from 'ioredis'
 import { hang, pause, repeat } from '../repeat.mjs'
 
-function open({ settings, pool, storeRedis, log, now }) {
+function openCounters({ settings, pool, storeRedis, log, nowMs }) {
   const { tenant, release, hangs, scale, ttlMs, clusterPorts } = settings
   const seeds = clusterPorts?.map((port) => ({ host: '127.0.0.1', port }))
   const cluster = seeds && redisConnection(() => new Cluster(seeds))
@@ -22,22 +22,22 @@ function open({ settings, pool, storeRedis, log, now }) {
       return { tenant, [field]: rows[0]?.n ?? 0 }
     },
   })
-  const increment =
+  const incrementSql =
     'insert into cached_counters as c values ($1, $2, 1) on conflict (tenant, id) do update set n = c.n + 1 returning n'
 
   /** Returns whether the read was a hit. */
   async function read(id) {
-    const [from, { hits }] = [now(), counters.stats]
+    const [startMs, { hits }] = [nowMs(), counters.stats]
     const row = await counters.get(id)
-    log('read', { id, from, n: row[field], of: row.tenant })
+    log('read', { id, startMs, n: row[field], rowTenant: row.tenant })
     return counters.stats.hits > hits
   }
 
   /** Writes one counter, and reads another. A hit after the write shows that its invalidation is not delayed. */
   async function work() {
-    const [id, other] = [0, 1].map(() => Math.floor(Math.random() * 5 * scale))
-    await read(other)
-    const { rows } = await counters.update(id, () => pool.query(increment, [tenant, id]))
+    const [id, otherId] = [0, 1].map(() => Math.floor(Math.random() * 5 * scale))
+    await read(otherId)
+    const { rows } = await counters.update(id, () => pool.query(incrementSql, [tenant, id]))
     await read(id)
     const isHit = await read(id)
     if (isHit) log('done', { job: 'counters', id, n: rows[0].n })
@@ -52,13 +52,13 @@ function open({ settings, pool, storeRedis, log, now }) {
 }
 
 export async function run(app) {
-  const { work, close } = open(app)
+  const { work, close } = openCounters(app)
   await repeat(app, 'counters', work, 200)
   await close()
 }
 
 export async function runOnce(app) {
-  const { work, close } = open(app)
+  const { work, close } = openCounters(app)
   while (!(await work())) await pause(50)
   await close()
 }

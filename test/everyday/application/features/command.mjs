@@ -5,42 +5,46 @@ import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
 import { pause } from '../repeat.mjs'
 
-const MAIN = fileURLToPath(new URL('../../../../dist/cli/main.js', import.meta.url))
-const ANSWERS = 'while read line; do echo "$HOLDFAST_TOKEN"; done'
+const CLI_PATH = fileURLToPath(new URL('../../../../dist/cli/main.js', import.meta.url))
+const ECHO_TOKEN_PER_LINE = 'while read line; do echo "$HOLDFAST_TOKEN"; done'
 
-const script = (code) => `--import=data:text/javascript,${encodeURIComponent(code)}`
+const preloadFlag = (code) => `--import=data:text/javascript,${encodeURIComponent(code)}`
 /** A crash of the application stands for a crash of its machine. */
-const DIES_WITH_PARENT = script(`
+const DIE_WITH_PARENT_FLAG = preloadFlag(`
   const die = () => process.kill(process.pid, 'SIGKILL')
   if (process.connected) process.on('disconnect', die).channel.unref()
   else die()`)
 
-const urlOf = ({ store, storeUrls }) => (store === 'quorum' ? `quorum:${storeUrls}` : storeUrls[0])
+const storeUrl = ({ store, storeUrls }) => (store === 'quorum' ? `quorum:${storeUrls}` : storeUrls[0])
 
 /** Runs the command once, and logs how it ended. */
-async function holdfast({ settings, log, now, stopping }, job, options = {}) {
+async function runUnderCli({ settings, log, nowMs, stopping }, job, options = {}) {
   const { name, tenant, ttlMs, release, clockOffsetMs } = settings
   const flags = ['--wait', 'forever', '--ttl', `${ttlMs * release}ms`, '--holder', name, '--quiet']
-  const NODE_OPTIONS = script(`const real = Date.now; Date.now = () => real() + ${clockOffsetMs}`)
+  const NODE_OPTIONS = preloadFlag(`const real = Date.now; Date.now = () => real() + ${clockOffsetMs}`)
   const { PATH, NODE_COMPILE_CACHE } = process.env
-  const child = spawn(process.execPath, [DIES_WITH_PARENT, MAIN, 'run', `${tenant}/backup`, ...flags, '--', ...job], {
-    env: { PATH, NODE_COMPILE_CACHE, HOLDFAST_STORE: urlOf(settings), NODE_OPTIONS },
-    stdio: ['pipe', 'pipe', 'pipe', 'ipc'],
-    ...options,
-  })
+  const child = spawn(
+    process.execPath,
+    [DIE_WITH_PARENT_FLAG, CLI_PATH, 'run', `${tenant}/backup`, ...flags, '--', ...job],
+    {
+      env: { PATH, NODE_COMPILE_CACHE, HOLDFAST_STORE: storeUrl(settings), NODE_OPTIONS },
+      stdio: ['pipe', 'pipe', 'pipe', 'ipc'],
+      ...options,
+    },
+  )
   const stop = () => child.kill('SIGTERM')
   stopping.addEventListener('abort', stop)
   let stderr = ''
   child.stderr.on('data', (text) => (stderr += text))
   child.stdin.on('error', () => {})
   const closed = once(child, 'close')
-  let from = now()
+  let startMs = nowMs()
   child.stdin.write('\n')
   for await (const token of createInterface(child.stdout)) {
     // The job has answered at some time between `from` and now.
-    log('done', { job: 'backup', token: Number(token), from })
+    log('done', { job: 'backup', token: Number(token), startMs })
     await pause(300, stopping)
-    from = now()
+    startMs = nowMs()
     child.stdin.write('\n')
   }
   const [code, signal] = await closed
@@ -50,11 +54,11 @@ async function holdfast({ settings, log, now, stopping }, job, options = {}) {
 
 export async function run(app) {
   // As under `timeout`, which limits a job that can hang.
-  if (app.settings.hangs) return await holdfast(app, ['sleep', '600'], { timeout: 2 * app.settings.ttlMs })
+  if (app.settings.hangs) return await runUnderCli(app, ['sleep', '600'], { timeout: 2 * app.settings.ttlMs })
   while (!app.stopping.aborted) {
-    await holdfast(app, ['sh', '-c', ANSWERS])
+    await runUnderCli(app, ['sh', '-c', ECHO_TOKEN_PER_LINE])
     await pause(2_000, app.stopping)
   }
 }
 
-export const runOnce = (app) => holdfast(app, ['sh', '-c', 'echo "$HOLDFAST_TOKEN"'])
+export const runOnce = (app) => runUnderCli(app, ['sh', '-c', 'echo "$HOLDFAST_TOKEN"'])

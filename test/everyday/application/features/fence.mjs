@@ -6,7 +6,7 @@ import { postgresFence } from 'holdfast/postgres'
 import { redisFence } from 'holdfast/redis'
 import { repeat } from '../repeat.mjs'
 
-function fenceOf({ settings, pool, redis, mysql, mongodb }) {
+function openFence({ settings, pool, redis, mysql, mongodb }) {
   if (mongodb !== undefined) {
     const fence = mongodbFence(mongodb)
     return { install() {}, write: (grant) => fence.transaction(grant) }
@@ -22,27 +22,27 @@ function fenceOf({ settings, pool, redis, mysql, mongodb }) {
   }
 }
 
-function writerOf(app) {
-  const fence = fenceOf(app)
-  let earlier
+function createWriter(app) {
+  const fence = openFence(app)
+  let latestGrant
   async function write(type, grant) {
-    const from = app.now()
+    const startMs = app.nowMs()
     await fence.write(grant)
-    app.log(type, { job: 'ledger', token: grant.token, from })
+    app.log(type, { job: 'ledger', token: grant.token, startMs })
   }
   return async () => {
-    if (earlier === undefined) await fence.install()
-    const stale = earlier
+    if (latestGrant === undefined) await fence.install()
+    const staleGrant = latestGrant
     // A commit on a half-open connection has no time limit.
     await app.leases.hold('ledger', { waitMs: 60_000, maxHoldMs: 60_000 }, ({ grant }) => {
-      earlier = grant
+      latestGrant = grant
       return write('done', grant)
     })
-    if (stale === undefined) return
-    await write('stale write', stale).catch(({ code }) => app.log('refused', { job: 'ledger', code }))
+    if (staleGrant === undefined) return
+    await write('stale write', staleGrant).catch(({ code }) => app.log('refused', { job: 'ledger', code }))
   }
 }
 
-export const run = (app) => repeat(app, 'ledger', writerOf(app), 300)
+export const run = (app) => repeat(app, 'ledger', createWriter(app), 300)
 
-export const runOnce = (app) => writerOf(app)()
+export const runOnce = (app) => createWriter(app)()

@@ -5,10 +5,10 @@ import { redisCacheStore } from 'holdfast/redis'
 import { hang, pause, repeat } from '../repeat.mjs'
 
 /** A cache in memory promises 5 seconds. One in Redis may first need another process to take over. */
-const LATE_MS = { memory: 5_000, redis: 15_000 }
+const MAX_LAG_MS = { memory: 5_000, redis: 15_000 }
 
-function open(app, job) {
-  const { settings, pool, storeRedis, log, now, stopping } = app
+function openFollower(app, job) {
+  const { settings, pool, storeRedis, log, nowMs, stopping } = app
   const { name, tenant, release, hangs, scale } = settings
   const store = redisCacheStore(storeRedis, { prefix: `${tenant}:follow:` })
   const cache = createCache(job === 'redis' ? { store, storeTimeoutMs: 3_000 } : {})
@@ -28,25 +28,25 @@ function open(app, job) {
       on conflict (id) do update set n = followed.n + 1 returning n`,
       [id.slice(0, -1)],
     )
-    for (const committedAt = now(); !stopping.aborted; await pause(100, stopping)) {
-      const isLate = now() - committedAt > LATE_MS[job]
+    for (const committedAtMs = nowMs(); !stopping.aborted; await pause(100, stopping)) {
+      const isLate = nowMs() - committedAtMs > MAX_LAG_MS[job]
       const n = await rows.get(id)
       if (n === written.rows[0].n) return log('done', { job })
       // A server that has lost the write has the old value too.
-      if (isLate) return n === (await load(id)) || log('stale', { job, committedAt })
+      if (isLate) return n === (await load(id)) || log('stale', { job, committedAtMs })
     }
   }
   return { work, close: () => cache.close().catch(() => {}) }
 }
 
-async function each(app, use) {
+async function withBothCaches(app, use) {
   const run = async (job) => {
-    const { work, close } = open(app, job)
+    const { work, close } = openFollower(app, job)
     await use(job, work)
     await close()
   }
   await Promise.all(['memory', 'redis'].map(run))
 }
 
-export const run = (app) => each(app, (job, work) => repeat(app, job, work, 300))
-export const runOnce = (app) => each(app, (_, work) => work())
+export const run = (app) => withBothCaches(app, (job, work) => repeat(app, job, work, 300))
+export const runOnce = (app) => withBothCaches(app, (_, work) => work())

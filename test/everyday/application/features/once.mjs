@@ -8,13 +8,13 @@ import { hang, pause, repeat } from '../repeat.mjs'
 
 const PERIOD_MS = 300
 
-function recordsOf({ settings, pool, storeRedis, mongodb }) {
+function openRecords({ settings, pool, storeRedis, mongodb }) {
   if (mongodb !== undefined) return mongodbRecords(mongodb)
   return settings.store === 'redis' ? redisRecords(storeRedis) : postgresRecords(pool)
 }
 
-async function pay({ settings, log, now, stopping }, records) {
-  const key = `${settings.tenant}/payment-${Math.floor(now() / PERIOD_MS)}`
+async function pay({ settings, log, nowMs, stopping }, records) {
+  const key = `${settings.tenant}/payment-${Math.floor(nowMs() / PERIOD_MS)}`
   const options = { key, fingerprint: 'the same', ttlMs: settings.ttlMs * settings.release, signal: stopping }
   const receipt = await once(records, options, async () => {
     log('charged', { job: 'payments', key })
@@ -25,13 +25,13 @@ async function pay({ settings, log, now, stopping }, records) {
 }
 
 export async function run(app) {
-  const records = recordsOf(app)
+  const records = openRecords(app)
   await repeat(app, 'payments', () => pay(app, records), PERIOD_MS)
   await records.close()
 }
 
 export async function runOnce(app) {
-  const records = recordsOf(app)
+  const records = openRecords(app)
   await pay(app, records)
   await records.close()
 }

@@ -1,8 +1,8 @@
 // The processes share the partitions of the orders. With `hangs`, a call for one id of each partition never ends.
 import { hang } from '../repeat.mjs'
-import { step, untilDone, untilStopping } from '../turns.mjs'
+import { runTaskUntilDone, untilStopping, workOneStep } from '../turns.mjs'
 
-function share(app, onStep) {
+function startPartitions(app, onStep) {
   const { leases, settings, log } = app
   const options = {
     count: 2 * settings.scale,
@@ -12,22 +12,22 @@ function share(app, onStep) {
   const orders = leases.partition('shares', options, async (lease) => {
     const job = `orders-${lease.partition}`
     if (settings.hangs) {
-      const id = [...'abcdefghijklmnop'].find((one) => orders.partitionOf(one) === lease.partition)
+      const id = [...'abcdefghijklmnop'].find((candidate) => orders.partitionOf(candidate) === lease.partition)
       orders.run(id, () => hang(log('hung', { job }))).catch(() => {})
     }
-    while (!lease.signal.aborted) await step(app, job, lease).then(() => onStep?.(job))
+    while (!lease.signal.aborted) await workOneStep(app, job, lease).then(() => onStep?.(job))
   })
   return orders
 }
 
 export function run(app) {
-  share(app)
+  startPartitions(app)
   return untilStopping(app)
 }
 
 /** Of two short lives at the same time, each may get only one partition. */
 export function runOnce(app) {
-  const served = new Set()
-  const wanted = app.settings.isAlone ? 2 : 1
-  return untilDone((done) => share(app, (job) => served.add(job).size >= wanted && done()))
+  const servedJobs = new Set()
+  const wantedCount = app.settings.isAlone ? 2 : 1
+  return runTaskUntilDone((done) => startPartitions(app, (job) => servedJobs.add(job).size >= wantedCount && done()))
 }

@@ -1,8 +1,8 @@
 // A report runs each second, and may finish at a shutdown. Release 2 has a cron pattern with other times.
 import { hang, pause } from '../repeat.mjs'
-import { untilDone, untilStopping } from '../turns.mjs'
+import { runTaskUntilDone, untilStopping } from '../turns.mjs'
 
-function report({ leases, settings, log }, name, onRun) {
+function scheduleReport({ leases, settings, log }, name, onRun) {
   const options = {
     ttlMs: 3 * settings.ttlMs,
     finishOnShutdown: true,
@@ -18,8 +18,8 @@ function report({ leases, settings, log }, name, onRun) {
 }
 
 export function run(app) {
-  for (let i = 0; i < app.settings.scale; i++) report(app, `report-${i}`)
+  for (let i = 0; i < app.settings.scale; i++) scheduleReport(app, `report-${i}`)
   return untilStopping(app)
 }
 
-export const runOnce = (app) => untilDone((done) => report(app, 'report-0', done))
+export const runOnce = (app) => runTaskUntilDone((done) => scheduleReport(app, 'report-0', done))

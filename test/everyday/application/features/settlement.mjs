@@ -8,23 +8,23 @@ import { redisCacheStore } from 'holdfast/redis'
 import pg from 'pg'
 import { hang } from '../repeat.mjs'
 import { PG_OPTIONS } from '../store.mjs'
-import { untilDone, untilStopping } from '../turns.mjs'
+import { runTaskUntilDone, untilStopping } from '../turns.mjs'
 
-const number = () => bigint({ mode: 'number' })
-const settlements = pgTable('settlements', { tenant: text(), time: number(), token: number(), fee: text() })
+const bigintColumn = () => bigint({ mode: 'number' })
+const settlements = pgTable('settlements', { tenant: text(), time: bigintColumn(), token: bigintColumn(), fee: text() })
 
-function open({ settings, leases, storeRedis, log }) {
+function openSettlement({ settings, leases, storeRedis, log }) {
   const { tenant, ttlMs, hangs } = settings
   // `query_timeout` does not cover a login, which would hang for ever if its connection went silent.
-  const limits = { ...PG_OPTIONS, connectionTimeoutMillis: 10_000 }
+  const timeouts = { ...PG_OPTIONS, connectionTimeoutMillis: 10_000 }
   // Drizzle sets no error listener on the connection of a transaction.
-  const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1, ...limits })
+  const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1, ...timeouts })
     .on('error', () => {})
     .on('connect', (client) => client.on('error', () => {}))
   const db = drizzle(pool)
   const fence = postgresFence()
-  const inRedis = { store: redisCacheStore(storeRedis, { prefix: `${tenant}:fees:` }), storeTimeoutMs: 5_000 }
-  const cache = createCache(settings.store === 'redis' ? inRedis : {})
+  const redisCacheOptions = { store: redisCacheStore(storeRedis, { prefix: `${tenant}:fees:` }), storeTimeoutMs: 5_000 }
+  const cache = createCache(settings.store === 'redis' ? redisCacheOptions : {})
   const fees = cache.namespace('fees', { ttlMs: 5_000, load: async (id) => `${id} of ${tenant}` })
   let isInstalled = false
 
@@ -63,7 +63,7 @@ function open({ settings, leases, storeRedis, log }) {
 }
 
 export async function run(app) {
-  const { start, close } = open(app)
+  const { start, close } = openSettlement(app)
   const task = start()
   await untilStopping(app)
   await task.stop()
@@ -71,7 +71,7 @@ export async function run(app) {
 }
 
 export async function runOnce(app) {
-  const { start, close } = open(app)
-  await untilDone(start)
+  const { start, close } = openSettlement(app)
+  await runTaskUntilDone(start)
   await close()
 }

@@ -4,14 +4,14 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { scheduleEach } from 'holdfast'
 import { hang, pause } from '../repeat.mjs'
-import { untilDone, untilStopping } from '../turns.mjs'
+import { runTaskUntilDone, untilStopping } from '../turns.mjs'
 
-const ENTRIES = 6
-const FAIL_ONCE = [0, 1]
-const FAILS_ALWAYS = 2
+const ENTRY_COUNT = 6
+const FAIL_ONCE_IDS = [0, 1]
+const FAIL_ALWAYS_ID = 2
 /** Only one entry hangs. Each hung run keeps a permit for `maxHoldMs` and `drainMs`, so two would hold up all others. */
-const HANGS = 3
-const ATTEMPTS = 3
+const HANG_ID = 3
+const MAX_ATTEMPTS = 3
 
 /** Listens only until this failure is reported, so that all other failures are still printed as warnings. */
 function plannedFailure(onReport) {
@@ -24,49 +24,49 @@ function plannedFailure(onReport) {
   return error
 }
 
-function start({ leases, settings, pool, log, now }, onDone) {
+function startScheduleSet({ leases, settings, pool, log, nowMs }, onDone) {
   const { tenant, ttlMs, release, hangs, store } = settings
   const limit = ['postgres', 'redis', 'mysql', 'mongodb'].includes(store) ? 2 : 1
-  const count = ENTRIES + 1 - release
+  const listedCount = ENTRY_COUNT + 1 - release
   const options = {
-    list: async () => (await pool.query('select id, cron from syncs where id < $1', [count])).rows,
+    list: async () => (await pool.query('select id, cron from syncs where id < $1', [listedCount])).rows,
     limit,
-    retryFailed: ({ attempt }) => (attempt < ATTEMPTS ? 10 : null),
+    retryFailed: ({ attempt }) => (attempt < MAX_ATTEMPTS ? 10 : null),
     ttlMs: 3 * ttlMs,
     finishOnShutdown: true,
     maxHoldMs: hangs ? ttlMs : undefined,
   }
 
   async function isFirstAttempt(id, time) {
-    const text = 'insert into sync_attempts values ($1, $2, $3) on conflict do nothing'
-    return (await pool.query(text, [tenant, id, time])).rowCount === 1
+    const sql = 'insert into sync_attempts values ($1, $2, $3) on conflict do nothing'
+    return (await pool.query(sql, [tenant, id, time])).rowCount === 1
   }
 
   return scheduleEach(leases, 'sync', options, async (run) => {
     const { id } = run
-    if (hangs && id === HANGS) await hang(log('hung', { job: 'sync' }))
-    const attempt = { id, time: run.scheduledFor.getTime(), from: now() }
+    if (hangs && id === HANG_ID) await hang(log('hung', { job: 'sync' }))
+    const attempt = { id, time: run.scheduledFor.getTime(), startMs: nowMs() }
     log('started', attempt)
-    const fails = id === FAILS_ALWAYS || (FAIL_ONCE.includes(id) && (await isFirstAttempt(id, attempt.time)))
+    const fails = id === FAIL_ALWAYS_ID || (FAIL_ONCE_IDS.includes(id) && (await isFirstAttempt(id, attempt.time)))
     await pause(50, run.signal)
-    const to = now()
+    const endMs = nowMs()
     if (run.signal.aborted || !run.held) return
-    log('worked', { ...attempt, to, limit, fails })
+    log('worked', { ...attempt, endMs, limit, fails })
     if (fails) throw plannedFailure((retryInMs) => log('reported', { ...attempt, retryInMs }))
     run.markDone()
-    const job = FAIL_ONCE.includes(id) ? 'retry' : 'sync'
+    const job = FAIL_ONCE_IDS.includes(id) ? 'retry' : 'sync'
     log('done', { job })
     onDone?.(job)
   })
 }
 
 export function run(app) {
-  start(app)
+  startScheduleSet(app)
   return untilStopping(app)
 }
 
 export function runOnce(app) {
-  const jobs = new Set()
-  const needed = app.settings.isAlone ? 2 : 1
-  return untilDone((done) => start(app, (job) => jobs.add(job).size === needed && done()))
+  const doneJobs = new Set()
+  const wantedCount = app.settings.isAlone ? 2 : 1
+  return runTaskUntilDone((done) => startScheduleSet(app, (job) => doneJobs.add(job).size === wantedCount && done()))
 }

@@ -3,7 +3,7 @@ import { createCache } from 'holdfast/cache'
 import { postgresJournal } from 'holdfast/postgres'
 import { hang, repeat } from '../repeat.mjs'
 
-function open({ settings, pool, log }) {
+function openCounter({ settings, pool, log }) {
   const { tenant, hangs, release } = settings
   const writeBehind = postgresJournal(pool, {
     owner: tenant,
@@ -21,35 +21,35 @@ function open({ settings, pool, log }) {
   const cache = createCache()
   const counts = cache.namespace('counts', { writeBehind })
   let n = 0
-  const count = async (key) => {
+  const increment = async (key) => {
     const value = ++n
     await counts.set(key, value)
     log('confirmed', { job: 'save', key, n: value })
   }
-  return { cache, count, key: `${tenant}/${settings.name}` }
+  return { cache, increment, key: `${tenant}/${settings.name}` }
 }
 
 /** The work is done when a value has reached the table. */
-async function logSaved({ pool, log }, key, after) {
+async function logSaved({ pool, log }, key, lastSaved) {
   const { rows } = await pool.query('select max(n) as n from counts where key = $1', [key])
-  for (let n = after; n < rows[0].n; n++) log('done', { job: 'save' })
-  return rows[0].n ?? after
+  for (let n = lastSaved; n < rows[0].n; n++) log('done', { job: 'save' })
+  return rows[0].n ?? lastSaved
 }
 
 export async function run(app) {
-  const { cache, count, key } = open(app)
-  let saved = 0
-  const step = async () => {
-    await count(key)
-    saved = await logSaved(app, key, saved)
+  const { cache, increment, key } = openCounter(app)
+  let lastSaved = 0
+  const incrementAndLogSaved = async () => {
+    await increment(key)
+    lastSaved = await logSaved(app, key, lastSaved)
   }
-  await repeat(app, 'save', step, 200 / app.settings.scale)
+  await repeat(app, 'save', incrementAndLogSaved, 200 / app.settings.scale)
   await cache.close()
 }
 
 export async function runOnce(app) {
-  const { cache, count, key } = open(app)
-  await count(key)
+  const { cache, increment, key } = openCounter(app)
+  await increment(key)
   await cache.close()
   await logSaved(app, key, 0)
 }
