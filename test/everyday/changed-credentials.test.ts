@@ -1,4 +1,4 @@
-// One process logs in as a user that was dropped. The other one is healthy.
+// One process authenticates as a database user that no longer exists, while another has valid credentials.
 import { expect } from 'vitest'
 import { defineEventTests } from './deployment.js'
 import { selectStores } from './stores.js'
@@ -7,13 +7,15 @@ const PASSWORD = 'marked-password'
 
 defineEventTests(
   'changed-credentials',
-  'a refused login is reported without its password',
+  'a process that fails to authenticate prints warnings, but never its password',
   selectStores(['postgres', 'redis'], ['mysql', 'mongodb']),
   async (deployment) => {
-    const [refused] = await Promise.all([deployment.start({ user: `dropped:${PASSWORD}` }), deployment.start()])
+    const [rejected] = await Promise.all([deployment.start({ user: `dropped:${PASSWORD}` }), deployment.start()])
+
     await deployment.expectRequiredWarnings()
     await deployment.expectProgress()
-    await refused.kill()
-    expect(refused.stderr + JSON.stringify(refused.lines)).not.toContain(PASSWORD)
+    await rejected.kill()
+
+    expect(rejected.stderr + JSON.stringify(rejected.lines)).not.toContain(PASSWORD)
   },
 )

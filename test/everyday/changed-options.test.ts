@@ -1,19 +1,23 @@
-// Old and new processes run together with other options, and the deploy is then rolled back.
+// A new release of the application changes options such as TTLs, limits and schedules. It runs alongside the old
+// release and replaces it, and then the deploy is rolled back.
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
 defineEventTests(
   'changed-options',
-  'two releases with other options work side by side',
+  'work continues while a release with different options is deployed and rolled back',
   USUAL_STORES,
   async (deployment) => {
-    const old = await deployment.start()
+    const oldRelease = await deployment.start()
     await deployment.expectProgress()
-    const changed = await deployment.start({ release: 2 })
-    await deployment.expectProgressIn(changed)
-    await old.stop()
+
+    const newRelease = await deployment.start({ release: 2 })
+    await deployment.expectProgressIn(newRelease)
+    await oldRelease.stop()
     await deployment.expectProgress()
-    await deployment.expectProgressIn(await deployment.start())
-    await changed.stop()
+
+    const rolledBack = await deployment.start()
+    await deployment.expectProgressIn(rolledBack)
+    await newRelease.stop()
   },
 )

@@ -1,21 +1,24 @@
-// One process starts and dies again and again. The other one is healthy.
+// One process is repeatedly killed and restarted, while another stays healthy.
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'
 
 defineEventTests(
   'crash-loop',
-  'a healthy process works beside one in a crash loop',
+  'a healthy process takes over the work of a process in a crash loop',
   USUAL_STORES,
   async (deployment) => {
-    // The first crash strikes the holder of everything.
+    // The crashing process starts alone, so that it holds all leases when it is first killed.
     let crashing = await deployment.start()
     await deployment.expectProgress()
     await deployment.start()
+
     for (let crashes = 0; crashes < 2; crashes++) {
       await crashing.kill()
       crashing = await deployment.start()
       await deployment.expectProgressIn(crashing)
     }
+
+    // The final checks then need the healthy process to run every job.
     await crashing.kill()
   },
 )

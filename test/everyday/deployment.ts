@@ -1,5 +1,6 @@
-// Runs the application on real servers while a test stages an event, then asks three questions of every feature: is it
-// safe, does the work go on, and does it say so?
+// Runs the application on real servers while a test causes an event, such as a deploy or a failover. After each test,
+// three things are checked for every feature: its guarantees held, its work continued, and it printed the required
+// warnings and no unexpected ones.
 import { readdirSync } from 'node:fs'
 import pg from 'pg'
 import { describe, expect, it } from 'vitest'
@@ -14,7 +15,7 @@ const SHORT_TTL_MS = 4_000
 /** The default TTL, for events in which no lease has to expire. */
 const LONG_TTL_MS = 30_000
 
-/** In these events a lost lease fails the test. Those with 6 seconds also wait for a TTL to pass. */
+/** The events in which a lease should not be lost. Those with a TTL of 6 seconds also wait for a TTL to pass. */
 const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
   'busy-database': 6_000,
   'crash-loop': 6_000,
@@ -28,7 +29,7 @@ const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
   'wrong-clock': LONG_TTL_MS,
 }
 
-/** The warnings that a delay alone can cause. They are right in any event once the machine has stalled a process. */
+/** The warnings that a delay alone can cause. They are allowed in any event if the machine has stalled a process. */
 const DELAY_WARNINGS = [
   'HOLDFAST_CACHE_DOWN',
   'HOLDFAST_FENCE_BLOCKED',
@@ -41,19 +42,22 @@ const DELAY_WARNINGS = [
   'HOLDFAST_STORE_FAILING',
 ]
 
-const RECOVERED = 'HOLDFAST_STORE_RECOVERED'
+const STORE_RECOVERED = 'HOLDFAST_STORE_RECOVERED'
 
-/** A delay also makes a task's call to the store time out. Any other failure of work stays unexpected. */
+/** A stall can also make a task's call to the store time out. Any other failure of work is still unexpected. */
 const TASK_TIMED_OUT =
   /^\S+ \[HOLDFAST_WORK_FAILED\] .*( failed|could not coordinate "[^"]+"): the store did not respond /
 
-/** With `reconnectOnError`, ioredis adds a listener to its socket for each rejected command, and Node warns about that. */
-const IOREDIS_RECONNECTS = /^\S+ MaxListenersExceededWarning: .* close listeners added to \[Socket\]/
+/** With `reconnectOnError`, ioredis adds a socket listener for each rejected command, and Node warns about that. */
+const IOREDIS_LISTENER_WARNING = /^\S+ MaxListenersExceededWarning: .* close listeners added to \[Socket\]/
 
-/** Holdfast prints a warning again after a minute without repeats. The first one can reach a busy test late. */
-const NO_REPEAT_MS = 50_000
+/**
+ * Holdfast prints a warning again only after a minute without repeats. This is less than a minute, because a busy test
+ * can receive the first warning late.
+ */
+const MIN_REPEAT_GAP_MS = 50_000
 
-/** Three members of MongoDB on one machine are slow. With this ttl, calls have their default timeout. */
+/** Three MongoDB members on one machine are slow. With this TTL, calls get the full default timeout of 2 seconds. */
 export const REPLICA_SET_SETTINGS = { ttlMs: 16_000 }
 
 const DEFAULT_SETTINGS: Omit<ProcessSettings, 'ttlMs'> = {
@@ -73,7 +77,10 @@ const FEATURES: [string, Feature][] = await Promise.all(
   FEATURE_NAMES.map(async (name) => [name, (await import(`./features/${name}.ts`)).default] as [string, Feature]),
 )
 
-/** Declares one test for each store. `play` stages the event; the stage asks its questions afterwards. */
+/**
+ * Defines one test for each store. `runEvent` starts the processes and causes the event. Afterwards,
+ * `Deployment.stopAndVerify` makes the checks that all events share, so a test may need no assertion of its own.
+ */
 export function defineEventTests(
   event: EventName,
   title: string,
@@ -84,14 +91,14 @@ export function defineEventTests(
     defineTestPerStore(event, title, stores, runEvent, FEATURES)
     return
   }
-  // More than two stages with all features overload a small machine.
+  // More than two concurrent deployments with all features would overload a small machine.
   for (let first = 0; first < stores.length; first += 2) {
     const pair = stores.slice(first, first + 2)
     describe(pair.join(' and '), () => defineTestPerStore(event, title, pair, runEvent, FEATURES))
   }
 }
 
-/** Like `defineEventTests`, for a scene that concerns only the named feature. */
+/** Like `defineEventTests`, but the application runs only the named feature. */
 export function defineFeatureEventTests(feature: string, ...args: Parameters<typeof defineEventTests>): void {
   const features = FEATURES.filter(([name]) => name === feature)
   if (features.length > 0) defineTestPerStore(...args, features)
@@ -114,10 +121,11 @@ function defineTestPerStore(
   }
 }
 
+/** The servers and application processes of one test. */
 export class Deployment {
   readonly scenario: Scenario
   readonly servers: Servers
-  /** The processes that were started, also those that have ended. */
+  /** All processes that were started, including those that have exited. */
   readonly processes: AppProcess[] = []
   /** A pool on the application's database. */
   pool: pg.Pool
@@ -139,6 +147,7 @@ export class Deployment {
     return this.servers.members[0] as Server
   }
 
+  /** The proxy in front of `storeServer`. It exists only in `STALE_CONNECTION_EVENTS`. */
   get storeAddress(): ServerProxy {
     return this.servers.address as ServerProxy
   }
@@ -147,6 +156,7 @@ export class Deployment {
     return LONGER_TTLS_MS[this.scenario.event] ?? SHORT_TTL_MS
   }
 
+  /** The log lines of all processes. */
   get lines(): LogLine[] {
     return this.processes.flatMap(({ lines }) => lines)
   }
@@ -159,6 +169,7 @@ export class Deployment {
     for (const [, feature] of this.#features) await feature.prepare?.(this.pool)
   }
 
+  /** Starts a process, without waiting for it to do any work. */
   async start(settings: Partial<ProcessSettings> = {}): Promise<AppProcess> {
     const features = this.#features.map(([name]) => name)
     const name = `process-${this.processes.length + 1}`
@@ -176,14 +187,14 @@ export class Deployment {
     return process
   }
 
-  /** Starts two processes, and waits until they work. */
+  /** Starts two processes, and waits until every job has done some work. */
   async startTwo(settings: Partial<ProcessSettings> = {}): Promise<[AppProcess, AppProcess]> {
-    const both = await Promise.all([this.start(settings), this.start(settings)])
-    await this.expectProgress(settings.tenant)
-    return both
+    const processes = await Promise.all([this.start(settings), this.start(settings)])
+    await this.expectProgress({ tenant: settings.tenant })
+    return processes
   }
 
-  /** Takes over a server that the test has started. With `url`, it is the application's database from then on. */
+  /** Stops a server that the test has started in `tearDown`. With `url`, it becomes the application's database. */
   async adoptServer(server: Server, url?: string): Promise<void> {
     this.#serversToStop.push(server)
     if (url === undefined) return
@@ -191,16 +202,19 @@ export class Deployment {
     this.pool = createPool(url)
   }
 
-  /** Runs a step in which the store loses data or has two primaries. The docs promise less for that time and one ttl. */
+  /**
+   * Runs a step in which the store loses data or has two primaries, and waits for work to resume. The documented
+   * guarantees are weaker during the step and for one TTL after it, so the safety checks skip that window.
+   */
   async runUnsafeStep(step: () => Promise<unknown>): Promise<void> {
     const window = { startMs: nowMs(), endMs: Number.POSITIVE_INFINITY }
     this.#unsafeWindows.push(window)
     await step()
     window.endMs = nowMs() + this.ttlMs
-    await this.expectProgress(undefined, window.endMs)
+    await this.expectProgress({ sinceMs: window.endMs })
   }
 
-  /** The jobs that have done no work since `since`. */
+  /** The jobs that have done no work since `sinceMs`. */
   idleJobs(sinceMs: number, tenant = DEFAULT_SETTINGS.tenant): string[] {
     const done = this.lines.filter((line) => line.type === 'done' && line.atMs > sinceMs && line.tenant === tenant)
     const working = new Set(done.map(({ feature, job }) => `${feature}/${job}`))
@@ -209,46 +223,54 @@ export class Deployment {
       .filter((job) => !working.has(job))
   }
 
-  /** Waits until every job of every feature has done work after `since`. */
-  expectProgress(tenant?: string, sinceMs = nowMs()): Promise<void> {
-    return this.#waitUntilNone('jobs that do not go on', () => this.idleJobs(sinceMs, tenant))
+  /** Waits until every job of every feature has done work after `sinceMs`. */
+  expectProgress({ tenant, sinceMs = nowMs() }: { tenant?: string | undefined; sinceMs?: number } = {}): Promise<void> {
+    return this.#waitUntilNone('jobs that made no progress', () => this.idleJobs(sinceMs, tenant))
   }
 
-  /** Waits until this process has done any work after `since`. Some jobs run in one process only. */
+  /** Waits until this process has done any work after `sinceMs`. Some jobs run in one process only. */
   expectProgressIn(process: AppProcess, sinceMs = nowMs()): Promise<void> {
     const hasWorked = () => process.lines.some(({ type, atMs }) => type === 'done' && atMs > sinceMs)
-    return this.#waitUntilNone('processes that do no work', () => (hasWorked() ? [] : [process.settings.name]))
+    return this.#waitUntilNone('processes that made no progress', () => (hasWorked() ? [] : [process.settings.name]))
   }
 
-  /** Waits for work of all jobs, and of each of these processes, after a TTL. Until then, holders need no server. */
+  /**
+   * Waits until all jobs, and each of these processes, have done work a full TTL from now. Earlier work proves nothing,
+   * because a holder can work without the server until its lease expires.
+   */
   async expectProgressInAll(processes: readonly [AppProcess, ...AppProcess[]]): Promise<void> {
     const sinceMs = nowMs() + processes[0].settings.ttlMs
     await Promise.all([
-      this.expectProgress(undefined, sinceMs),
+      this.expectProgress({ sinceMs }),
       ...processes.map((process) => this.expectProgressIn(process, sinceMs)),
     ])
   }
 
-  /** Waits until the warnings that the features require in this scene have been printed. */
+  /** Waits until the warnings that the features require in this scenario have been printed. */
   expectRequiredWarnings(): Promise<void> {
     const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scenario).must ?? [])
     const isPrinted = (code: string) => this.processes.some(({ stderr }) => stderr.includes(`[${code}]`))
-    return this.#waitUntilNone('warnings that are not printed', () => required.filter((code) => !isPrinted(code)))
+    return this.#waitUntilNone('required warnings that were not printed', () =>
+      required.filter((code) => !isPrinted(code)),
+    )
   }
 
+  /** Checks progress and required warnings, stops the processes, and then checks safety and unexpected output. */
   async stopAndVerify(): Promise<void> {
     const running = this.processes.filter(({ hasExited }) => !hasExited)
     const tenants = new Set(this.processes.map(({ settings }) => settings.tenant))
-    if (running.length > 0) await Promise.all([...tenants].map((tenant) => this.expectProgress(tenant)))
+    if (running.length > 0) await Promise.all([...tenants].map((tenant) => this.expectProgress({ tenant })))
     await this.expectRequiredWarnings()
     await Promise.all(running.map((process) => process.stop()))
+
     const storeWasUnsafeBetween = (start: number, end: number) =>
       this.#unsafeWindows.some(({ startMs, endMs }) => end >= startMs && start <= endMs)
     const storeWasUnsafe = (atMs: number) => storeWasUnsafeBetween(atMs, atMs)
     const { pool, hasStalled } = this
     const killed = this.processes.filter(({ wasKilled }) => wasKilled).map(({ settings }) => settings.name)
     if (hasStalled)
-      console.log(`${this.scenario.event} on ${this.scenario.store}: a stall excuses warnings about delays`)
+      console.log(`${this.scenario.event} on ${this.scenario.store}: a process stalled, so delay warnings are allowed`)
+
     for (const [name, feature] of this.#features) {
       for (const tenant of tenants) {
         const lines = this.lines.filter((line) => line.feature === name && line.tenant === tenant)
@@ -264,6 +286,7 @@ export class Deployment {
         })
       }
     }
+
     for (const process of this.processes) this.#expectOnlyKnownWarnings(process)
   }
 
@@ -273,27 +296,35 @@ export class Deployment {
     await Promise.all(this.#serversToStop.map((server) => server.stop()))
   }
 
-  /** A process prints only warnings that a feature expects, and repeats none within a minute, except after a recovery. */
+  /**
+   * A process may print only warnings that a feature expects, and repeat none within a minute unless the store
+   * recovered in between.
+   */
   #expectOnlyKnownWarnings({ stderr, warningHeadings: headings }: AppProcess): void {
     const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scenario)).flat())
     if (this.hasStalled) expected.push(...DELAY_WARNINGS)
-    expected.push(RECOVERED) // It only follows another warning, which has to be expected.
-    const isNoise = (text: string) => this.scenario.event === 'failover-at-one-address' && IOREDIS_RECONNECTS.test(text)
+    expected.push(STORE_RECOVERED) // It always follows another warning, which is checked.
+
+    const isNoise = (text: string) =>
+      this.scenario.event === 'failover-at-one-address' && IOREDIS_LISTENER_WARNING.test(text)
     const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '' && !isNoise(text))
     const isExpected = (text: string) =>
       expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? '') || (this.hasStalled && TASK_TIMED_OUT.test(text))
     const unexpected = printed.filter((text) => !isExpected(text))
-    expect(unexpected).toEqual([])
+    expect(unexpected, 'unexpected output on stderr').toEqual([])
+
     const repeated = headings.filter(({ text, atMs }, index) => {
       const before = headings.slice(0, index)
-      const lastRecovery = before.findLastIndex((earlier) => earlier.text.includes(RECOVERED))
+      const lastRecovery = before.findLastIndex((earlier) => earlier.text.includes(STORE_RECOVERED))
       return before
         .slice(Math.max(0, lastRecovery))
-        .some((earlier) => earlier.text === text && atMs - earlier.atMs < NO_REPEAT_MS)
+        .some((earlier) => earlier.text === text && atMs - earlier.atMs < MIN_REPEAT_GAP_MS)
     })
-    expect(repeated.filter(({ text }) => !isNoise(text))).toEqual([])
+    const repeatedTooSoon = repeated.filter(({ text }) => !isNoise(text))
+    expect(repeatedTooSoon, 'warnings that were repeated too soon').toEqual([])
   }
 
+  /** Waits until `listMissing` is empty. After a timeout, the error includes stderr and the last logged failures. */
   async #waitUntilNone(description: string, listMissing: () => string[]): Promise<void> {
     await waitUntil(description, () => listMissing().length === 0, WAIT_TIMEOUT_MS).catch(() => {
       const failures = this.lines.filter(({ type }) => type === 'failed').slice(-5)

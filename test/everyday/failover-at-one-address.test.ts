@@ -1,5 +1,5 @@
-// The address of the store's server moves to a new primary. Open connections stay on the old one, which only reads.
-// The new primary has every confirmed write, so all guarantees hold throughout.
+// The store's address moves to a new primary, as a provider's primary endpoint does. Open connections stay on the old
+// primary, which is now read-only. The new primary has every confirmed write, so all guarantees hold throughout.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'vitest'
@@ -13,47 +13,60 @@ import { copyMysql } from './dumps.js'
 import { type Server, startMysql } from './servers.js'
 import { selectStores } from './stores.js'
 
-/** Postgres restarts to become a standby. The processes connect to it again before the address moves. */
+/**
+ * The old primary restarts as a standby of the new one. The address moves only after a client has reconnected to the
+ * old primary, so that there are open connections to a read-only server.
+ */
 async function switchPostgres(deployment: Deployment): Promise<Server> {
-  const old = deployment.servers.postgres
-  const next = await PostgresServer.start({ standbyOf: { primary: old, name: 'standby' } })
-  await deployment.adoptServer(next, next.url)
-  const untilRow = (text: string) => waitUntil(text, async () => (await old.sql(text)).length > 0)
-  await untilRow("select from pg_stat_replication where state = 'streaming'")
-  await old.sql(`alter system set primary_conninfo = 'host=127.0.0.1 port=${next.port} user=postgres'`)
-  writeFileSync(join(old.folder, 'data', 'standby.signal'), '')
-  await old.restart()
-  await next.promote()
-  await untilRow("select from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()")
-  return next
+  const oldPrimary = deployment.servers.postgres
+  const newPrimary = await PostgresServer.start({ standbyOf: { primary: oldPrimary, name: 'standby' } })
+  await deployment.adoptServer(newPrimary, newPrimary.url)
+  const waitForRow = (sql: string) => waitUntil(sql, async () => (await oldPrimary.sql(sql)).length > 0)
+  await waitForRow("select from pg_stat_replication where state = 'streaming'")
+
+  // With `standby.signal`, Postgres starts as a standby of the server in `primary_conninfo`.
+  await oldPrimary.sql(`alter system set primary_conninfo = 'host=127.0.0.1 port=${newPrimary.port} user=postgres'`)
+  writeFileSync(join(oldPrimary.folder, 'data', 'standby.signal'), '')
+  await oldPrimary.restart()
+  await newPrimary.promote()
+
+  await waitForRow("select from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()")
+  return newPrimary
 }
 
 async function switchRedis(deployment: Deployment): Promise<Server> {
   const replica = await RedisServer.startReplicaOf(deployment.storeServer)
   await deployment.adoptServer(replica)
+
+  // FAILOVER pauses writes until the replica has caught up, and then swaps the roles.
   expect(await redisCli(deployment.storeServer.port, 'failover')).toBe('OK')
   await waitUntil('the promotion', () => hasReplicationInfo(replica, 'role:master'))
   return replica
 }
 
+/** Makes the old primary read-only, and copies its data to a new server. */
 async function switchMysql(deployment: Deployment): Promise<Server> {
-  const [old, next] = [deployment.storeServer as MysqlServer, await startMysql()]
-  await deployment.adoptServer(next)
-  const pool = old.pool()
+  const oldPrimary = deployment.storeServer as MysqlServer
+  const newPrimary = await startMysql()
+  await deployment.adoptServer(newPrimary)
+
+  const pool = oldPrimary.pool()
   await pool.query('set global read_only = on').finally(() => pool.end())
-  expect(await copyMysql(old, next, '--routines')).toBe('')
-  return next
+  const restoreErrors = await copyMysql(oldPrimary, newPrimary, '--routines')
+  expect(restoreErrors).toBe('')
+  return newPrimary
 }
 
-/** The driver learns the members' own addresses at its first connection. */
+/** The driver discovers the members' own addresses on its first connection. */
 async function switchMongodb({ servers }: Deployment): Promise<Server> {
   const members = servers.members as MongodbServer[]
-  const old = await waitForPrimary(members)
-  await electPrimary(members.filter((member) => member !== old))
+  const oldPrimary = await waitForPrimary(members)
+  await electPrimary(members.filter((member) => member !== oldPrimary))
   return await waitForPrimary(members)
 }
 
-const SCENES = {
+/** Each `switchOver` promotes another server, and returns it. */
+const FAILOVERS = {
   postgres: { switchOver: switchPostgres, settings: {} },
   redis: { switchOver: switchRedis, settings: {} },
   // Root could write to a read-only server.
@@ -63,12 +76,15 @@ const SCENES = {
 
 defineEventTests(
   'failover-at-one-address',
-  'work resumes on the new primary',
+  "every process resumes work after the store's address moves to a new primary",
   selectStores(['postgres', 'redis'], ['mysql', 'mongodb']),
   async (deployment) => {
-    const { switchOver, settings } = SCENES[deployment.scenario.store as keyof typeof SCENES]
-    const both = await deployment.startTwo(settings)
-    deployment.storeAddress.moveTo(await switchOver(deployment))
-    await deployment.expectProgressInAll(both)
+    const { switchOver, settings } = FAILOVERS[deployment.scenario.store as keyof typeof FAILOVERS]
+    const processes = await deployment.startTwo(settings)
+
+    const newPrimary = await switchOver(deployment)
+    deployment.storeAddress.moveTo(newPrimary)
+
+    await deployment.expectProgressInAll(processes)
   },
 )

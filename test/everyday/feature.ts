@@ -1,5 +1,5 @@
-// What a feature of the application tells the tests. A feature is a module in application/features/ that does the work,
-// and a module of the same name in features/ that judges it.
+// The types that the everyday tests share. Each feature has two modules with the same name: one in
+// application/features/ does the work, and one in features/ checks the results.
 import type pg from 'pg'
 
 export type EventName =
@@ -32,53 +32,57 @@ export const PROCESS_KILL_EVENTS: readonly EventName[] = ['crash-loop', 'hung-wo
 
 export type StoreKind = 'postgres' | 'redis' | 'quorum' | 'mysql' | 'mongodb' | 'etcd' | 'nats' | 'kubernetes'
 
-/** A line of the application's log. `done` means that a job has done a piece of work. */
+/** A line of the application's log. The type `done` means that a job has completed a unit of work. */
 export interface LogLine {
   readonly process: string
   readonly tenant: string
   readonly feature: string
   readonly type: string
   readonly job: string
-  /** In ms of `now()`. */
+  /** When the line was logged, on the clock of `nowMs()`. */
   readonly atMs: number
   // biome-ignore lint/suspicious/noExplicitAny: each feature logs its own fields
   readonly [field: string]: any
 }
 
-/** The event strikes the server of `store`. With `postgres` that is also the application's database, with `redis` its cache. */
+/**
+ * The event affects the server of `store`. With `postgres`, that server is also the application's database, and with
+ * `redis` it is also its cache.
+ */
 export interface Scenario {
   readonly event: EventName
   readonly store: StoreKind
 }
 
+/** The results of a test, from which a feature checks its guarantees. */
 export interface Evidence extends Scenario {
   /** The lines of this feature and one tenant. */
   readonly lines: readonly LogLine[]
   readonly tenant: string
   /** A pool on the application's database. */
   readonly pool: pg.Pool
-  /** Whether the store had lost data or had two primaries at this time, or less than a ttl before. */
+  /** Whether the store had lost data or had two primaries at this time, or less than a TTL before. */
   storeWasUnsafe(atMs: number): boolean
   /** Whether `storeWasUnsafe` holds at any time in this interval. */
   storeWasUnsafeBetween(start: number, end: number): boolean
-  /** Whether the machine has stalled a process. Bounds of time, and silence about delays, then do not apply. */
+  /** Whether the machine has stalled a process. If so, time bounds do not apply, and delay warnings are allowed. */
   readonly hasStalled: boolean
-  /** The names of the processes that the scene has killed. */
+  /** The names of the processes that the test has killed. */
   readonly killed: readonly string[]
 }
 
 export interface Feature {
-  /** Whether the feature runs in this scene. Default: in all. */
+  /** Whether the feature runs in this scenario. By default, it runs in all. */
   runsIn?(scenario: Scenario): boolean
   /** Creates the application's tables, before any process starts. */
   prepare?(pool: pg.Pool): Promise<unknown>
-  /** "Goes on": after an event, each of these jobs has to log `done`. */
+  /** The jobs that must each log `done` after an event. */
   readonly jobs: readonly string[]
-  /** "Safe": throws if the log or the database shows a violation. */
+  /** Throws if the log or the database shows that a guarantee was violated. */
   expectSafe(evidence: Evidence): Promise<void> | void
-  /** "Says so": the warning codes that have to be printed, and those that may be. Any other output fails the test. */
+  /** The warning codes that must be printed, and those that may be. Any other output fails the test. */
   warnings(scenario: Scenario): { readonly must?: readonly string[]; readonly may?: readonly string[] }
 }
 
-/** The clock of the application's log. */
+/** The clock of the application's log. It is monotonic, and all processes on the machine share it. */
 export const nowMs = (): number => Number(process.hrtime.bigint()) / 1e6

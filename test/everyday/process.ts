@@ -1,4 +1,5 @@
-// One process of the application. It reaches each server through a proxy of its own, which a test can disturb.
+// Starts and controls one process of the application. It reaches each server through its own proxy, so that a test can
+// inject faults for this process alone.
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
@@ -17,28 +18,29 @@ export const WAIT_TIMEOUT_MS = 120_000
 export interface ProcessSettings {
   readonly ttlMs: number
   readonly tenant: string
-  /** Release 2 has other options than release 1. */
+  /** Release 2 uses different options from release 1. */
   readonly release: 1 | 2
-  /** The user's functions never settle. */
+  /** The application's callbacks never settle. */
   readonly hangs: boolean
-  /** The process makes one call of each feature, and exits. */
+  /** The process calls each feature once, and exits. */
   readonly isShortLived: boolean
   /** By default, the process has to exit by itself after SIGTERM, which shows that nothing was left open. */
   readonly usesShutdownOnSignals?: boolean
-  /** In a short life, the lock makes only its call that never waits. */
+  /** Makes a short-lived process call only `tryHold`, which never waits, in the `lock` feature. */
   readonly onlyTryHold?: boolean
-  /** How long the lock `orders` is held each time. Default: 20. */
+  /** How long the `orders` lock is held each time. Default: 20. */
   readonly orderMs?: number
-  /** In a short life, no other process runs, so this one waits until it has served all partitions. */
+  /** Tells a short-lived process that no other is running, so it waits until it has served all partitions. */
   readonly isAlone?: boolean
-  /** The ports of a Redis Cluster, which the feature `cache` uses in place of the single server. */
+  /** The ports of a Redis Cluster, which the `cache` feature uses in place of the single server. */
   readonly clusterPorts?: readonly number[]
   /** Multiplies the number of keys. */
   readonly scale: number
+  /** Added to `Date.now()`. */
   readonly clockOffsetMs: number
-  /** Disturbs the way to the store's first server before the process starts. */
+  /** Injects a fault into the proxy to the store's first server, before the process starts. */
   injectFault?(proxy: TcpProxy): void
-  /** The login at the store's server, as `name:password`. */
+  /** The credentials for the store's server, as `name:password`. */
   readonly user?: string
 }
 
@@ -71,19 +73,22 @@ export class AppProcess {
       this.#proxies.set(server, await tcpProxy({ port }))
     }
     this.settings.injectFault?.(this.proxyTo(members[0] as Server))
+
     const { name, tenant, store, user } = this.settings
-    const url = (kind: StoreKind, server: Server) =>
+    const proxyUrl = (kind: StoreKind, server: Server) =>
       serverUrl(kind, this.proxyTo(server).port, kind === store ? user : undefined)
     const urls = {
-      postgresUrl: url('postgres', postgres),
-      redisUrl: url('redis', redis),
+      postgresUrl: proxyUrl('postgres', postgres),
+      redisUrl: proxyUrl('redis', redis),
       mount: members[0]?.mount,
-      storeUrls: members.map((member) => url(store, member)),
+      storeUrls: members.map((member) => proxyUrl(store, member)),
     }
-    const argument = JSON.stringify({ ...this.settings, ...urls })
+
+    const settingsJson = JSON.stringify({ ...this.settings, ...urls })
     const options = { execArgv: [], silent: true, env: { ...process.env, ...fastStartEnv() } }
-    const child = fork(new URL('application/main.mjs', import.meta.url), [argument], options)
+    const child = fork(new URL('application/main.mjs', import.meta.url), [settingsJson], options)
     this.#child = child
+
     child.stderr?.on('data', (text) => (this.stderr += text))
     createInterface(child.stderr as Readable).on('line', (text) => {
       if (text.startsWith('(node:')) this.warningHeadings.push({ text, atMs: nowMs() })
@@ -93,9 +98,10 @@ export class AppProcess {
       if (line.type === 'stalled') this.hasStalled = true
       else this.lines.push(line)
     })
+
     const closed = once(child, 'close').then(() => (this.#hasExited = true))
-    const started = await Promise.race([once(child, 'message'), closed])
-    expect(started, this.stderr).toEqual(['started', undefined])
+    const firstMessage = await Promise.race([once(child, 'message'), closed])
+    expect(firstMessage, this.stderr).toEqual(['started', undefined])
   }
 
   get hasExited(): boolean {
@@ -111,7 +117,7 @@ export class AppProcess {
     return this.#proxies.get(server) as TcpProxy
   }
 
-  /** Cuts the connections to `server`, and lets its address lead to `replacement`. */
+  /** Closes the connections to `server`, and points its address at `replacement`. */
   async redirect(server: Server, replacement: Server): Promise<void> {
     const proxy = this.proxyTo(server)
     await proxy.close()
@@ -125,12 +131,13 @@ export class AppProcess {
     return () => this.#child.send('release the pool')
   }
 
-  /** Waits for an orderly exit. A process that has closed everything exits by itself. */
+  /** Waits for exit code 0. A process exits by itself only if it has closed everything. */
   async expectCleanExit(): Promise<void> {
     await waitUntil(`the exit of ${this.settings.name}`, () => this.#hasExited, WAIT_TIMEOUT_MS)
     expect(this.#child.exitCode, this.stderr).toBe(0)
   }
 
+  /** Sends SIGTERM, and expects a clean exit. */
   stop(): Promise<void> {
     this.#child.kill('SIGTERM')
     return this.expectCleanExit()

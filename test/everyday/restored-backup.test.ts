@@ -7,21 +7,26 @@ import { selectStores } from './stores.js'
 
 requires('pg_dump', 'psql')
 
-/** Returns the errors of the restore. */
+/** Dumps the database, restores the dump over it, and returns the restore's error output. */
 async function dumpAndRestore({ scenario, storeServer, servers }: Deployment): Promise<string> {
   if (scenario.store === 'mysql') return await copyMysql(storeServer, storeServer, '--insert-ignore')
+
   const { url } = servers.postgres
-  // The pause stands for the time that a large table takes to load.
   const { stdout: backup } = await runProgram('pg_dump', ['--clean', '--if-exists', url])
+  // The pause before the first COPY simulates the time that a large table takes to load.
   return (await runProgram('psql', ['-X', '-q', url], backup.replace(/^COPY /m, 'select pg_sleep(2);\nCOPY '))).stderr
 }
 
 defineEventTests(
   'restored-backup',
-  'the restore succeeds, and work resumes',
+  'a backup restores without errors while the application runs, and work resumes',
   selectStores(['postgres'], ['mysql']),
   async (deployment) => {
     await deployment.startTwo()
-    await deployment.runUnsafeStep(async () => expect(await dumpAndRestore(deployment)).toBe(''))
+
+    await deployment.runUnsafeStep(async () => {
+      const restoreErrors = await dumpAndRestore(deployment)
+      expect(restoreErrors).toBe('')
+    })
   },
 )

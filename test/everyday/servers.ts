@@ -1,4 +1,4 @@
-// The servers of one staged event: the application's Postgres and Redis, and the servers of its lease store.
+// Starts the servers of one test: the application's Postgres and Redis, and the servers of its lease store.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ServerProxy } from '../servers/address.js'
@@ -49,6 +49,7 @@ export async function startServers(scenario: Scenario): Promise<Servers> {
     RedisServer.start(),
     startDedicatedStoreServers(scenario),
   ])
+
   const members = dedicatedServers ?? [scenario.store === 'postgres' ? postgres : redis]
   const address = STALE_CONNECTION_EVENTS.includes(scenario.event)
     ? await ServerProxy.start(members[0] as Server)
@@ -56,12 +57,14 @@ export async function startServers(scenario: Scenario): Promise<Servers> {
   return { postgres, redis, members, address }
 }
 
+/** Returns undefined for Postgres and Redis, whose leases are on the application's own servers. */
 async function startDedicatedStoreServers({ store, event }: Scenario): Promise<readonly Server[] | undefined> {
   const needsCluster = event === 'silent-member'
   if (store === 'quorum') return Promise.all([RedisServer.start(), RedisServer.start(), RedisServer.start()])
   if (store === 'etcd') return needsCluster ? (await EtcdCluster.start()).nodes : [await EtcdServer.start()]
   if (store === 'nats') return needsCluster ? NatsServer.startCluster() : [await NatsServer.start()]
   if (store === 'kubernetes') return [await startKubernetes()]
+
   if (store === 'mongodb') {
     // The tests start each election themselves, so that a stalled machine starts none.
     const members = needsCluster || event.includes('failover') ? [{}, {}, {}] : [{}]
@@ -69,6 +72,7 @@ async function startDedicatedStoreServers({ store, event }: Scenario): Promise<r
     const args = PROCESS_KILL_EVENTS.includes(event) ? ['--setParameter', 'transactionLifetimeLimitSeconds=20'] : []
     return MongodbServer.startReplicaSet(members, { args, electionTimeoutMs: 120_000 })
   }
+
   return store === 'mysql' ? [await startMysql()] : undefined
 }
 
@@ -83,6 +87,7 @@ export async function startMysql(): Promise<MysqlServer> {
 async function startKubernetes(): Promise<Server> {
   const server = await KubernetesServer.start()
   const { name, token } = await server.namespace()
+
   const mount = createServerFolder('mount')
   for (const [file, text] of Object.entries({ token, namespace: name, 'ca.crt': server.ca })) {
     writeFileSync(join(mount, file), text)

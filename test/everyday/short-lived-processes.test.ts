@@ -1,4 +1,4 @@
-// Every process makes one call of each feature and exits, as under cron or on a serverless platform.
+// A short-lived process calls each feature once and exits, as it would under cron or on a serverless platform.
 import { expect } from 'vitest'
 import { realSleep } from '../servers/waiting.js'
 import { defineEventTests, defineFeatureEventTests } from './deployment.js'
@@ -7,13 +7,16 @@ import { selectStores } from './stores.js'
 
 defineEventTests(
   'short-lived-processes',
-  'processes that make one call each get the work done',
+  'short-lived processes exit cleanly, and one that runs alone completes every job',
   selectStores(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
   async (deployment) => {
-    const live = async (isAlone = false) => (await deployment.start({ isShortLived: true, isAlone })).expectCleanExit()
-    await Promise.all([live(), live()])
+    const runToExit = async ({ isAlone }: { isAlone: boolean }) =>
+      (await deployment.start({ isShortLived: true, isAlone })).expectCleanExit()
+    await Promise.all([runToExit({ isAlone: false }), runToExit({ isAlone: false })])
+
     const sinceMs = nowMs()
-    await live(true)
+    await runToExit({ isAlone: true })
+
     expect(deployment.idleJobs(sinceMs)).toEqual([])
   },
 )
@@ -21,23 +24,26 @@ defineEventTests(
 defineFeatureEventTests(
   'lock',
   'short-lived-processes',
-  'a single attempt gets the key of a holder that crashed two ttls ago, and skips a holder that lives',
+  'one tryHold in a new process skips a key whose holder is alive, and gets a key whose holder crashed two TTLs ago',
   selectStores(['nats', 'kubernetes'], ['postgres', 'redis', 'mysql', 'mongodb', 'etcd']),
   async (deployment) => {
-    const live = async () => {
+    /** Runs a process that calls `tryHold('import')` once, and returns how often it got the lock. */
+    const countImportsOfNewProcess = async () => {
       const process = await deployment.start({ isShortLived: true })
       await process.expectCleanExit()
       return process.lines.filter(({ type, job }) => type === 'done' && job === 'import').length
     }
-    const holder = await deployment.start()
+
+    const liveHolder = await deployment.start()
     await deployment.expectProgress()
-    expect(await live()).toBe(0)
-    await holder.stop()
+    expect(await countImportsOfNewProcess()).toBe(0)
+    await liveHolder.stop()
+
     const ttlMs = 3_000
-    const crashing = await deployment.start({ ttlMs })
+    const crashingHolder = await deployment.start({ ttlMs })
     await deployment.expectProgress()
-    await crashing.kill()
+    await crashingHolder.kill()
     await realSleep(2 * ttlMs)
-    expect(await live()).toBe(1)
+    expect(await countImportsOfNewProcess()).toBe(1)
   },
 )

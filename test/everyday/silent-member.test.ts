@@ -1,4 +1,5 @@
-// One server of several accepts connections and never answers.
+// One server of a cluster becomes unresponsive: it accepts connections, but never replies. The tests either freeze its
+// process, or make the proxy in front of it hang.
 import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
 import { type MongodbServer, waitForPrimary } from '../servers/mongodb.js'
@@ -6,76 +7,101 @@ import { RedisCluster, type RedisServer, redisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { defineEventTests, defineFeatureEventTests, REPLICA_SET_SETTINGS } from './deployment.js'
 import { nowMs } from './feature.js'
-import { WAIT_TIMEOUT_MS } from './process.js'
-
-defineEventTests('silent-member', 'a healthy majority serves old and new processes', ['quorum'], async (deployment) => {
-  const [old] = await deployment.startTwo()
-  await (deployment.storeServer as RedisServer).freeze()
-  await deployment.expectProgressIn(await deployment.start())
-  await deployment.expectProgress(undefined, nowMs() + deployment.ttlMs)
-  await old.stop()
-})
+import { type AppProcess, WAIT_TIMEOUT_MS } from './process.js'
 
 defineEventTests(
   'silent-member',
-  'a silent secondary disturbs neither old nor new processes',
+  'existing and new processes work while one of three servers is frozen',
+  ['quorum'],
+  async (deployment) => {
+    const [oldProcess] = await deployment.startTwo()
+
+    await (deployment.storeServer as RedisServer).freeze()
+
+    await deployment.expectProgressIn(await deployment.start())
+    await deployment.expectProgress({ sinceMs: nowMs() + deployment.ttlMs })
+    await oldProcess.stop()
+  },
+)
+
+defineEventTests(
+  'silent-member',
+  'existing and new processes work while a secondary is frozen',
   ['mongodb'],
   async (deployment) => {
     const members = deployment.servers.members as MongodbServer[]
     await deployment.startTwo(REPLICA_SET_SETTINGS)
+
     const primary = await waitForPrimary(members)
-    // A secondary that copies from the frozen one would stall too, and with it every majority.
+    // Freezes a secondary that is not the sync source of any member. A member that replicated from it would stall too,
+    // and so would every write that needs a majority.
     const statuses = await Promise.all(members.map((member) => member.adminCommand({ replSetGetStatus: 1 })))
-    const sources = [primary.host, ...statuses.map(({ syncSourceHost }) => syncSourceHost)]
-    await (members.find(({ host }) => !sources.includes(host)) as MongodbServer).freeze()
+    const syncSources = [primary.host, ...statuses.map(({ syncSourceHost }) => syncSourceHost)]
+    const secondary = members.find(({ host }) => !syncSources.includes(host)) as MongodbServer
+    await secondary.freeze()
+
     await deployment.expectProgressIn(await deployment.start(REPLICA_SET_SETTINGS))
-    await deployment.expectProgress(undefined, nowMs() + REPLICA_SET_SETTINGS.ttlMs)
+    await deployment.expectProgress({ sinceMs: nowMs() + REPLICA_SET_SETTINGS.ttlMs })
   },
 )
 
 defineFeatureEventTests(
   'cache',
   'silent-member',
-  'reads and writes go on beside a silent Cluster node',
+  'cache reads and writes continue while a Redis Cluster node is frozen',
   ['redis'],
   async (deployment) => {
     const cluster = await RedisCluster.start()
     for (const node of cluster.nodes) {
       await deployment.adoptServer(node)
-      // The other nodes would otherwise notice the silence, and answer with errors.
+      // Otherwise the other nodes would detect the frozen node, and reply with errors.
       await redisCli(node.port, 'config', 'set', 'cluster-node-timeout', '600000')
     }
-    const both = await deployment.startTwo({ clusterPorts: cluster.ports })
-    const silent = cluster.nodes[0] as RedisServer
-    await silent.freeze()
+    const processes = await deployment.startTwo({ clusterPorts: cluster.ports })
+
+    const frozenNode = cluster.nodes[0] as RedisServer
+    await frozenNode.freeze()
     await deployment.expectRequiredWarnings()
+
     const sinceMs = nowMs()
-    // A process writes once between any four of its reads.
-    const goesOn = ({ lines }: (typeof both)[0]) =>
+    // The application logs only its reads here, but any four consecutive reads have a write between them.
+    const hasReadAndWritten = ({ lines }: AppProcess) =>
       lines.filter(({ type, startMs }) => type === 'read' && startMs > sinceMs).length > 3
-    await waitUntil('reads and writes in both processes', () => both.every(goesOn), WAIT_TIMEOUT_MS)
-    silent.thaw()
+    await waitUntil('reads and writes in both processes', () => processes.every(hasReadAndWritten), WAIT_TIMEOUT_MS)
+    frozenNode.thaw()
   },
 )
 
 defineFeatureEventTests(
   'lock',
   'silent-member',
-  'a lease is kept, and the first call of a new process is served',
+  "while one member is unresponsive, a holder keeps its lease and a new process's first tryHold succeeds",
   ['etcd', 'nats'],
   async (deployment) => {
     const ttlMs = 30_000
     const injectFault = (proxy: TcpProxy) => proxy.hang()
     const holder = await deployment.start({ ttlMs })
     await deployment.expectProgress()
+
     injectFault(holder.proxyTo(deployment.storeServer))
-    const silentSince = nowMs()
-    const brief = await deployment.start({ ttlMs, tenant: 'cron', isShortLived: true, onlyTryHold: true, injectFault })
-    await brief.expectCleanExit()
-    expect(brief.lines).toMatchObject([{ type: 'done', job: 'import' }])
-    await deployment.expectProgress(undefined, silentSince + ttlMs)
+    const faultStartMs = nowMs()
+
+    // The new process belongs to another tenant, so its `import` key is free.
+    const newProcess = await deployment.start({
+      ttlMs,
+      tenant: 'cron',
+      isShortLived: true,
+      onlyTryHold: true,
+      injectFault,
+    })
+    await newProcess.expectCleanExit()
+    expect(newProcess.lines).toMatchObject([{ type: 'done', job: 'import' }])
+
+    // The holder still works a full TTL later, and has had the same token throughout.
+    await deployment.expectProgress({ sinceMs: faultStartMs + ttlMs })
     const imports = holder.lines.filter(({ job }) => job === 'import')
     expect(new Set(imports.map(({ token }) => token)).size).toBe(1)
+
     await holder.stop()
   },
 )

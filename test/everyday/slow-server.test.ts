@@ -1,4 +1,4 @@
-// Every answer of the store's server is 2.3 seconds late.
+// Every response from the store's server is delayed by more than the call timeout.
 import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
 import { realSleep } from '../servers/waiting.js'
@@ -6,13 +6,17 @@ import { defineEventTests, defineFeatureEventTests } from './deployment.js'
 import { nowMs } from './feature.js'
 import { selectStores } from './stores.js'
 
+/** The default `callTimeoutMs` is at most 2 seconds. */
+const RESPONSE_DELAY_MS = 2_300
+
 defineEventTests(
   'slow-server',
-  'work is safe on a slow server, and resumes',
+  'work stays safe while responses are slow, and resumes when they are fast again',
   selectStores(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
   async (deployment) => {
     const proxies = (await deployment.startTwo()).map((process) => process.proxyTo(deployment.storeServer))
-    for (const proxy of proxies) proxy.slow(2_300, 'toClient')
+
+    for (const proxy of proxies) proxy.slow(RESPONSE_DELAY_MS, 'toClient')
     await realSleep(2 * deployment.ttlMs)
     for (const proxy of proxies) proxy.heal()
   },
@@ -21,25 +25,41 @@ defineEventTests(
 defineFeatureEventTests(
   'lock',
   'slow-server',
-  'a lease with the default ttl is kept, and a new process gets one in a single attempt',
+  "while responses are slow, a holder with the default TTL keeps its lease and a new process's first tryHold succeeds",
   selectStores(['postgres', 'mysql', 'etcd', 'nats', 'kubernetes'], ['redis', 'mongodb']),
   async (deployment) => {
     const ttlMs = 30_000
-    const injectFault = (proxy: TcpProxy) => proxy.slow(2_300, 'toClient')
+    const injectFault = (proxy: TcpProxy) => proxy.slow(RESPONSE_DELAY_MS, 'toClient')
     const holder = await deployment.start({ ttlMs })
     await deployment.expectProgress()
+
     injectFault(holder.proxyTo(deployment.storeServer))
-    const slowSince = nowMs()
-    const brief = await deployment.start({ ttlMs, tenant: 'cron', isShortLived: true, onlyTryHold: true, injectFault })
-    await brief.expectCleanExit()
-    expect(brief.lines).toMatchObject([{ type: 'done', job: 'import' }])
-    await deployment.expectProgress(undefined, slowSince + ttlMs)
+    const faultStartMs = nowMs()
+
+    // The new process belongs to another tenant, so its `import` key is free.
+    const newProcess = await deployment.start({
+      ttlMs,
+      tenant: 'cron',
+      isShortLived: true,
+      onlyTryHold: true,
+      injectFault,
+    })
+    await newProcess.expectCleanExit()
+    expect(newProcess.lines).toMatchObject([{ type: 'done', job: 'import' }])
+
+    // The holder still works a full TTL later, and has had the same token throughout.
+    await deployment.expectProgress({ sinceMs: faultStartMs + ttlMs })
     const imports = holder.lines.filter(({ job }) => job === 'import')
     expect(new Set(imports.map(({ token }) => token)).size).toBe(1)
+
     // On MySQL, a call that opens a connection takes four round trips, so its retries can time out for over 5 seconds.
-    const allowed =
+    const allowedWarnings =
       deployment.scenario.store === 'mysql' ? /^.*\[HOLDFAST_STORE_(FAILING|RECOVERED)\].*\n(\(Use .*\n)?/gm : ''
-    if (!deployment.hasStalled) expect([holder.stderr.replace(allowed, ''), brief.stderr]).toEqual(['', ''])
+    if (!deployment.hasStalled) {
+      expect(holder.stderr.replace(allowedWarnings, '')).toBe('')
+      expect(newProcess.stderr).toBe('')
+    }
+
     holder.proxyTo(deployment.storeServer).heal()
     await holder.stop()
   },

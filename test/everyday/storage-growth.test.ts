@@ -1,6 +1,6 @@
-// A shop uses every feature, with a new UUID for each order, and replaces its process twice a day. The stored data is
-// aged instead of waited for. Tables must level off while the shop is busy, and a year later no order may have left
-// anything behind.
+// Holdfast's stored data must not grow without bound. A shop uses every feature, with a new UUID for each order, and
+// replaces its process after each 12-hour shift. To simulate the passing of time, the test moves stored timestamps
+// back. Tables must level off while the shop is busy, and a year later no order may have left anything behind.
 import { randomUUID } from 'node:crypto'
 import { expect, it } from 'vitest'
 import { once } from '../../src/idempotency/index.js'
@@ -10,18 +10,19 @@ import { waitUntil } from '../servers/waiting.js'
 import { DATABASES, type Database } from './year/databases.js'
 
 const SHIFT_MS = 12 * 3_600_000
-const YEAR_MS = 730 * SHIFT_MS
+const YEAR_MS = 365 * 2 * SHIFT_MS
 const BUSY_SHIFTS = 8
 const ORDERS_PER_SHIFT = 150
 const CONCURRENT_ORDERS = 25
-/** Leases and records are kept for a day, which is two shifts. */
+/** Twice the entries that the retention allows. Leases and records are kept for a day, which is two shifts. */
 const MAX_ENTRIES = 2 * 2 * ORDERS_PER_SHIFT
 
-/** The life of one process. */
+/** Runs one process from start to shutdown. It starts the tasks, and pays each order. */
 async function runShift(database: Database, orders: string[]): Promise<void> {
   const { store, records } = database.open()
-  // The listener replaces the warnings about the runs that the schedule misses between two shifts.
+  // The listener suppresses the warnings about the runs that the schedule misses between two shifts.
   const leases = createLeases({ store, ttlMs: 600_000, onEvent() {} })
+
   const startedTasks = new Set<string>()
   const workUntilAborted =
     (name: string) =>
@@ -43,21 +44,23 @@ async function runShift(database: Database, orders: string[]): Promise<void> {
       await store.withdraw(key, 'waiter')
     })
   }
+
   for (let offset = 0; offset < orders.length; offset += CONCURRENT_ORDERS) {
     await Promise.all(orders.slice(offset, offset + CONCURRENT_ORDERS).map(payOrder))
   }
   await database.useCache?.(orders)
   await waitUntil('all tasks have run', () => startedTasks.size === 3)
+
   await leases.close()
   await Promise.all([store.close(), records.close()])
 }
 
 const newOrders = (length: number): string[] => Array.from({ length }, () => `order:${randomUUID()}`)
 
-/** The application's nightly job. Tokens are not aged, so it takes those of all finished shifts. */
+/** The application's nightly cleanup. Tokens are not aged, so it prunes those of all finished shifts. */
 const pruneFence = (database: Database): unknown => database.pruneFence({ prefix: 'order:', olderThanMs: 1 })
 
-/** Counts the entries that no pruning deletes. */
+/** Ages the data by a year, runs every kind of pruning, and counts the entries that remain. */
 async function countAfterAYear(database: Database): Promise<Record<string, number>> {
   await database.age(YEAR_MS)
   const { store, records } = database.open()
@@ -67,29 +70,33 @@ async function countAfterAYear(database: Database): Promise<Record<string, numbe
   return database.count()
 }
 
-// MongoDB has no batches, and so takes longest.
+// MongoDB does not batch calls and takes longest, so it runs only in the soak.
 const selectedDatabases = Object.entries(DATABASES).filter(([name]) => (SOAK ? name === 'mongodb' : name !== 'mongodb'))
 
-it.each(selectedDatabases)('on %s, all that Holdfast stores levels off', async (_, startDatabase) => {
-  const database = await startDatabase()
-  await runShift(database, newOrders(ORDERS_PER_SHIFT))
-  const baseline = await countAfterAYear(database)
-
-  for (let shift = 1; shift <= BUSY_SHIFTS; shift++) {
+it.each(selectedDatabases)(
+  'on %s, stored data levels off under load, and is pruned a year later',
+  async (_, startDatabase) => {
+    const database = await startDatabase()
     await runShift(database, newOrders(ORDERS_PER_SHIFT))
-    const counts = Object.entries(await database.count())
-    expect(
-      counts.filter(([, count]) => count >= MAX_ENTRIES),
-      `shift ${shift}`,
-    ).toEqual([])
-    await database.age(SHIFT_MS)
-    await pruneFence(database)
-  }
+    const baseline = await countAfterAYear(database)
 
-  // An entry that each order or each process leaves behind adds at least one for each shift.
-  const remaining = await countAfterAYear(database)
-  expect(sumCounts(remaining) - sumCounts(baseline), JSON.stringify({ baseline, remaining })).toBeLessThan(BUSY_SHIFTS)
-})
+    for (let shift = 1; shift <= BUSY_SHIFTS; shift++) {
+      await runShift(database, newOrders(ORDERS_PER_SHIFT))
+      const counts = Object.entries(await database.count())
+      const oversized = counts.filter(([, count]) => count >= MAX_ENTRIES)
+      expect(oversized, `shift ${shift}`).toEqual([])
+
+      await database.age(SHIFT_MS)
+      await pruneFence(database)
+    }
+
+    // If every order or every process leaked an entry, the total would grow by at least one for each shift.
+    const remaining = await countAfterAYear(database)
+    expect(sumCounts(remaining) - sumCounts(baseline), JSON.stringify({ baseline, remaining })).toBeLessThan(
+      BUSY_SHIFTS,
+    )
+  },
+)
 
 const sumCounts = (counts: Record<string, number>): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0)

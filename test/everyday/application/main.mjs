@@ -1,5 +1,5 @@
-// The application of the everyday tests. It runs the named features, and prints a line of JSON for each thing it does.
-// It has no listener, so its stderr shows the warnings that a user would see.
+// The application that the everyday tests run. It runs the named features, and logs each thing that it does as a line
+// of JSON. It has no event listener, so its stderr shows the warnings that a user would see.
 import { setMaxListeners } from 'node:events'
 import { createLeases, shutdownOnSignals } from 'holdfast'
 import { redisConnection } from 'holdfast/redis'
@@ -11,7 +11,7 @@ import { openStore, PG_OPTIONS } from './store.mjs'
 const settings = JSON.parse(process.argv[2])
 const { name, tenant, ttlMs, clockOffsetMs, isShortLived } = settings
 
-// Loading takes long on a busy machine, and would delay the calls of features that have started.
+// Loads all features first. Loading is slow on a busy machine, and would delay the calls of running features.
 const modules = await Promise.all(settings.features.map((feature) => import(`./features/${feature}.mjs`)))
 
 const realNow = Date.now
@@ -20,12 +20,14 @@ Date.now = () => realNow() + clockOffsetMs
 /** In ms, on a clock that all processes of the machine share. */
 const nowMs = () => Number(process.hrtime.bigint()) / 1e6
 watchStalls(nowMs, (ms) => console.log(JSON.stringify({ type: 'stalled', atMs: nowMs(), ms })))
+
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
+
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5, ...PG_OPTIONS }).on('error', () => {})
-/** For stores, records and caches. */
+/** The connection that Holdfast's stores, idempotency records and caches use. */
 const storeRedis = redisConnection(() => new Redis(settings.redisUrl, { lazyConnect: true }))
-/** The application's own client, which its fence uses. It may reconnect, because its writes are safe to resend. */
+/** The application's own client, which its fence uses. It may reconnect, because its writes are idempotent. */
 const redis = new Redis(settings.redisUrl, {
   lazyConnect: true,
   socketTimeout: 5_000,
@@ -34,7 +36,7 @@ const redis = new Redis(settings.redisUrl, {
 const { store, mysql, mongodb, closeClients } = await openStore(settings, storeRedis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
-/** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
+/** Each feature exports `run`, which works until `stopping` aborts, and `runOnce` for a short-lived process. */
 async function runFeature(feature, index) {
   const { run, runOnce } = modules[index]
   const log = (type, fields) => console.log(JSON.stringify({ feature, type, atMs: nowMs(), ...fields }))
@@ -49,7 +51,6 @@ async function runFeature(feature, index) {
     mongodb,
     log,
     nowMs,
-
     stopping: stopping.signal,
   })
 }
@@ -67,7 +68,10 @@ if (settings.usesShutdownOnSignals) {
 } else {
   process.once('SIGTERM', close)
 }
+
+// Exits if the test's process has died.
 process.once('disconnect', () => process.exit(1))
+// Serves `AppProcess.exhaustPool`. The next message releases the connections.
 process.on('message', async (message) => {
   if (message !== 'use up the pool') return
   const heldConnections = await Promise.all(Array.from({ length: pool.options.max }, () => pool.connect()))

@@ -1,4 +1,4 @@
-// The loops and pauses of the application.
+// The loops and pauses that the application's features share.
 import { setTimeout } from 'node:timers/promises'
 
 /** Resolves after `ms`, or when the signal aborts. */

@@ -3,8 +3,8 @@
 const ignore = () => {}
 
 /**
- * The application limits its own queries, which the docs do not advise. It must then close a connection whose query has
- * timed out. `pool.query` and `fence.transaction` do that themselves.
+ * The application sets a timeout on its own queries, which the docs do not advise. It must then close a connection
+ * whose query has timed out. `pool.query` and `fence.transaction` do that themselves.
  */
 export const PG_OPTIONS = { query_timeout: 5_000 }
 
@@ -20,18 +20,20 @@ const OPENERS = {
     const { Redis } = await import('ioredis')
     const { redisConnection, redisStore } = await import('holdfast/redis')
     const connections = urls.map((url) => redisConnection(() => new Redis(url)))
-    const store = (await import('holdfast/quorum')).quorumStore(connections.map((one) => redisStore(one)))
-    return { store, closeClients: () => connections.map((one) => one.close()) }
+    const store = (await import('holdfast/quorum')).quorumStore(connections.map((connection) => redisStore(connection)))
+    return { store, closeClients: () => connections.map((connection) => connection.close()) }
   },
   async mysql([url]) {
     const { createPool } = await import('mysql2/promise')
-    const [storePool, mysql] = [createPool(url), createPool(url)]
+    const storePool = createPool(url)
+    const mysql = createPool(url)
     const closeClients = () => Promise.allSettled([storePool.end(), mysql.end()])
     return { store: (await import('holdfast/mysql')).mysqlStore(storePool), mysql, closeClients }
   },
   async mongodb(urls) {
     // The driver learns the members' own addresses from any of them, and then bypasses the proxies.
-    const url = urls.length > 1 ? `mongodb://${urls.map((one) => new URL(one).host)}/app?replicaSet=rs` : urls[0]
+    const url =
+      urls.length > 1 ? `mongodb://${urls.map((memberUrl) => new URL(memberUrl).host)}/app?replicaSet=rs` : urls[0]
     const client = new (await import('mongodb')).MongoClient(url, {
       connectTimeoutMS: 5_000,
       heartbeatFrequencyMS: 2_000,
@@ -66,5 +68,5 @@ const OPENERS = {
   },
 }
 
-/** Returns the store, the application's own client of MySQL or MongoDB, and a function that closes their clients. */
+/** Returns the store, the application's own MySQL or MongoDB client, and a function that closes their clients. */
 export const openStore = ({ store, storeUrls, mount }, storeRedis) => OPENERS[store](storeUrls, { storeRedis, mount })

@@ -1,4 +1,4 @@
-// The steps of a holder, of a leader or of a partition's owner, and the life of a task.
+// Helpers for work under a lease: one logged step of a holder, leader or partition owner, and the lifetime of a task.
 import { pause } from './repeat.mjs'
 
 /** Does one step of work, and logs it if the lease was held from its start to its end. */
@@ -13,7 +13,7 @@ export async function workOneStep({ log, nowMs }, job, lease, ms = 250) {
 export const untilStopping = ({ stopping }) =>
   new Promise((resolve) => (stopping.aborted ? resolve() : stopping.addEventListener('abort', resolve)))
 
-/** Runs the task that `start` returns until it has called its argument. */
+/** Starts a task with `startTask(done)`, and stops it once it has called `done`. */
 export async function runTaskUntilDone(startTask) {
   let task
   await new Promise((done) => (task = startTask(done)))

@@ -1,8 +1,9 @@
-// The database gets a bounded number of queries from a busy cache, and hits come back with the current rows.
+// A busy cache sends its database a bounded number of concurrent queries, and never returns to stale rows once it has
+// served hits with the current ones.
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 
-/** Each of the 20 keys has one running load. A load that has timed out can leave its query behind. */
+/** Each of the 20 keys has at most one running load, but a load that has timed out can leave its query running. */
 const MAX_RUNNING_QUERIES = 100
 
 export default {
@@ -14,6 +15,8 @@ export default {
 
   expectSafe({ lines }) {
     expect(lines.filter(({ type, running }) => type === 'query' && running > MAX_RUNNING_QUERIES)).toEqual([])
+
+    // The test changes every row from 0 to 1. After one round of hits has seen only 1, no later round may see 0.
     for (const job of ['memory', 'redis']) {
       const rounds = lines.filter((line) => line.job === job && line.type !== 'query')
       const firstNewHitMs = rounds.find(({ type, lowestValue }) => type === 'done' && lowestValue === 1)?.atMs ?? 0

@@ -1,4 +1,4 @@
-// A fence admits no token after a higher one.
+// Once a fence has admitted a token, it admits no write with a lower one.
 import { expect } from 'vitest'
 import { type Feature, PROCESS_KILL_EVENTS } from '../feature.js'
 import lock from './lock.js'
@@ -13,6 +13,7 @@ export default {
     const writes = lines.filter(
       ({ type, atMs, startMs }) => checkedTypes.includes(type) && ![startMs, atMs].some(storeWasUnsafe),
     )
+
     for (const write of writes) {
       const earlierHigherWrite = writes.find(({ atMs, token }) => atMs < write.startMs && token > write.token)
       expect(earlierHigherWrite, `admitted after a higher token: ${JSON.stringify(write)}`).toBeUndefined()

@@ -1,4 +1,4 @@
-// A change of a row reaches each cache in time, or the cache stops serving it.
+// A change to a row reaches each cache in time, or else the cache stops serving that row.
 import { expect } from 'vitest'
 import type { EventName, Feature } from '../feature.js'
 
@@ -7,7 +7,7 @@ const FOLLOW_FAILING = 'HOLDFAST_FOLLOW_FAILING'
 const TABLES_REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
 const CACHE_WARNINGS = ['HOLDFAST_CACHE_DOWN', 'HOLDFAST_LOAD_FAILED']
 
-/** While no follower can read, a cache in Redis serves old values. */
+/** The events in which no follower may be able to read changes. A Redis cache then serves stale values. */
 const FOLLOWER_OUTAGE_EVENTS: EventName[] = [
   'server-restart',
   'half-open-connections',

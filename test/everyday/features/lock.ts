@@ -23,12 +23,12 @@ export default {
       case 'restored-backup':
         return { may: [LEASE_LOST, STORE_FAILING] }
       case 'half-open-connections':
-        // The clients of Redis and NATS have one connection, and replace it only after more than a TTL.
+        // The Redis and NATS clients have one connection, and replace it only after more than a TTL.
         return store === 'redis' || store === 'nats'
           ? { must: [LEASE_LOST], may: [STORE_FAILING] }
           : { may: [LEASE_LOST, STORE_FAILING] }
       case 'silent-member':
-        // The NATS client leaves a silent server only after several pings.
+        // The NATS client leaves an unresponsive server only after several pings.
         return store === 'nats' ? { may: [STORE_FAILING] } : {}
       case 'migration':
         return { must: store === 'redis' || store === 'mongodb' ? [LEASE_LOST] : [LEASE_LOST, TABLES_REPAIRED] }

@@ -13,11 +13,14 @@ export default {
     for (const key of new Set(paymentLines.map((line) => line.key))) {
       const keyLines = paymentLines.filter((line) => line.key === key)
       if (keyLines.some(({ atMs }) => storeWasUnsafe(atMs))) continue
+
       const chargingProcesses = keyLines.filter(({ type }) => type === 'charged').map(({ process }) => process)
       if (chargingProcesses.length > 1) doubleCharges++
+      // A receipt is the name of the process that made the charge.
       for (const { type, receipt } of keyLines) if (type === 'done') expect(chargingProcesses).toContain(receipt)
     }
-    // An old snapshot of Redis lacks the records of the payments that were in progress, one for each process.
+
+    // An old Redis snapshot is missing the records of the payments in progress, one for each of the two processes.
     expect(doubleCharges).toBeLessThanOrEqual(event === 'server-restart' && store === 'redis' ? 2 : 0)
   },
 

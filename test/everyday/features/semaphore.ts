@@ -1,4 +1,4 @@
-// A semaphore never has more holders than the limit of any of them.
+// A semaphore never has more holders than the lowest limit among them, and its concurrent holders have distinct tokens.
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 import lock from './lock.js'
@@ -15,6 +15,7 @@ export default {
         ({ key, startMs, endMs }) => key === step.key && startMs <= step.startMs && step.startMs < endMs,
       )
       const limit = Math.min(...concurrent.map((other) => other.limit))
+
       expect(concurrent.length, `too many holders: ${JSON.stringify(concurrent)}`).toBeLessThanOrEqual(limit)
       expect(new Set(concurrent.map(({ token }) => token)).size).toBe(concurrent.length)
     }

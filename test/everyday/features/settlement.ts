@@ -1,4 +1,4 @@
-// A job that nests locks, the cache and a fenced transaction writes each time once, in the order of its tokens.
+// A job that combines locks, the cache and a fenced transaction writes one row for each scheduled run, in token order.
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 import cache from './cache.js'
@@ -12,14 +12,17 @@ export default {
   async expectSafe({ lines, tenant, pool, storeWasUnsafe }) {
     const sql = 'select time::float8, token::float8, fee from settlements where tenant = $1 order by id'
     const { rows } = await pool.query(sql, [tenant])
+
     const confirmed = lines.filter(({ type, atMs }) => type === 'done' && !storeWasUnsafe(atMs))
     for (const { time, token } of confirmed) {
       expect(rows.filter((row) => row.time === time)).toContainEqual({ time, token, fee: `fee of ${tenant}` })
     }
+
     const confirmedRows = rows.filter((row) => confirmed.some(({ token }) => token === row.token))
-    const [times, tokens] = [confirmedRows.map(({ time }) => time), confirmedRows.map(({ token }) => token)]
-    expect(times).toEqual([...new Set(times)])
-    expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b))
+    const times = confirmedRows.map(({ time }) => time)
+    const tokens = confirmedRows.map(({ token }) => token)
+    expect(times, 'a run was written twice').toEqual([...new Set(times)])
+    expect(tokens, 'tokens do not rise').toEqual([...new Set(tokens)].sort((a, b) => a - b))
   },
 
   warnings: (scenario) => ({

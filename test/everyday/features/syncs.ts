@@ -1,5 +1,5 @@
-// The entries of `scheduleEach` keep their limit. A time starts again only as a further attempt of `retryFailed`, or
-// after it was cut off. Each failed attempt is reported.
+// A schedule set stays within its concurrency limit. A scheduled run starts again only if `retryFailed` retries it, or
+// if it was interrupted. Each failed attempt is reported.
 import { expect } from 'vitest'
 import type { Feature, LogLine, Scenario } from '../feature.js'
 import { storeFaultWarnings } from '../turns.js'
@@ -29,22 +29,24 @@ function expectOnlyReportedRetries(lines: readonly LogLine[]): void {
   for (const start of starts) {
     const attempts = starts.filter(({ id, time }) => id === start.id && time === start.time)
     const details = JSON.stringify(attempts)
+
     expect(attempts.length, `too many attempts: ${details}`).toBeLessThanOrEqual(MAX_ATTEMPTS)
     if (find('worked', start)?.fails) expect(find('reported', start), `an unreported failure: ${details}`).toBeDefined()
     if (attempts.some(({ startMs }) => startMs > start.startMs))
-      expect(find('reported', start)?.retryInMs, `a start that no failure announced: ${details}`).toBeDefined()
+      expect(find('reported', start)?.retryInMs, `a retry that no failure report announced: ${details}`).toBeDefined()
   }
 }
 
 export default {
   runsIn({ store, event }) {
-    // On a small machine, MongoDB is too slow for a further attempt within two seconds if it has three members, or ten
+    // On a small machine, MongoDB is too slow for a retry within two seconds if it has three members, or ten
     // times the keys of the other features.
     if (store === 'mongodb') return !['silent-member', 'tenfold-keys'].includes(event) && !event.includes('failover')
-    // The other stores have a limit of 1, and take long over each run, so they join only two events of the soak.
+    // The other stores have a limit of 1 and are slow for each run, so they run in only two events of the soak.
     return ['postgres', 'redis', 'mysql'].includes(store) || ['rolling-deploy', 'crash-loop'].includes(event)
   },
 
+  // Entries with an even id are due on even seconds, and the others on odd seconds.
   prepare: (pool) =>
     pool.query(`create table syncs (id int primary key, cron text);
       insert into syncs select id, id % 2 || '-59/2 * * * * *' from generate_series(0, 5) id;
@@ -56,14 +58,14 @@ export default {
     expectWithinLimit(
       lines.filter(({ type, startMs, endMs }) => type === 'worked' && ![startMs, endMs].some(storeWasUnsafe)),
     )
-    // A kill can cut a run off in any scene.
+    // Killed processes are left out, because a kill can interrupt a run in any scenario.
     if (!mayInterruptRuns(evidence)) expectOnlyReportedRetries(lines.filter(({ process }) => !killed.includes(process)))
   },
 
   warnings(scenario) {
     const { must = [], may = [] } = schedule.warnings(scenario)
     const cannotList = scenario.event === 'changed-credentials' && scenario.store === 'postgres'
-    // A busy machine reaches the next time, two seconds later, before a further attempt.
+    // On a busy machine, the next run can be due, two seconds later, before a retry starts. The retry is then given up.
     return {
       must: cannotList ? ['HOLDFAST_WORK_FAILED'] : must,
       may: [...may, ...Object.values(lock.warnings(scenario)).flat(), 'HOLDFAST_RUN_GIVEN_UP'],

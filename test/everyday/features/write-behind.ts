@@ -1,12 +1,12 @@
-// A confirmed value is saved once, in order, and by its own tenant.
+// Each confirmed value is saved exactly once, in order, and by its own tenant.
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
 
 const SAVE_FAILED = 'HOLDFAST_SAVE_FAILED'
 
 export default {
-  // The journal is in the application's Postgres, which an event strikes only if it is the lease store too.
-  // It also runs beside the quorum's silent member.
+  // The journal is in the application's Postgres, which an event affects only if it is also the lease store. The
+  // feature also runs with a quorum, where one member is frozen.
   runsIn: ({ store }) => store === 'postgres' || store === 'quorum',
   prepare: (pool) => pool.query('create table counts (place serial, tenant text, key text, n int)'),
   jobs: ['save'],
@@ -15,13 +15,16 @@ export default {
     const { rows } = await pool.query('select key, n from counts where tenant = $1 order by place', [tenant])
     const savedByKey = new Map<string, number[]>()
     for (const { key, n } of rows) savedByKey.set(key, [...(savedByKey.get(key) ?? []), n])
+
     for (const [key, values] of savedByKey) {
       expect(key.split('/')[0]).toBe(tenant)
       expect(values).toEqual([...new Set(values)].sort((a, b) => a - b))
     }
+
     // A dropped journal, an abandoned primary and a restore lose values.
     if (['migration', 'planned-failover', 'restored-backup'].includes(event)) return
-    expect(lines.filter(({ type, key, n }) => type === 'confirmed' && !savedByKey.get(key)?.includes(n))).toEqual([])
+    const unsaved = lines.filter(({ type, key, n }) => type === 'confirmed' && !savedByKey.get(key)?.includes(n))
+    expect(unsaved).toEqual([])
   },
 
   warnings({ event }) {

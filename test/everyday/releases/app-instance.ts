@@ -1,4 +1,5 @@
-// Opens a store and its features with one build. Each side has its own clients, so two sides share only the servers.
+// Opens a store and its features with one build of Holdfast. Each instance has its own clients, so two instances share
+// only the servers.
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { DatabaseSync } from '@photostructure/sqlite'
@@ -38,17 +39,19 @@ const ENTRY_POINTS = [
 export type StoreName = StoreKind | 'sqlite'
 export type AppInstance = Awaited<ReturnType<typeof openInstance>>
 
-/** Writes through a fence. In a database server, the transaction stays open while `work` runs. */
+/** Writes through a fence. On a database server, the transaction stays open while `work` runs. */
 type FencedWrite = (grant: Grant, work?: () => unknown) => Promise<unknown>
 
-/** `root` is the folder of the build, and `folder` has the files of SQLite. */
+/** `root` is the folder of the build, and `folder` holds the SQLite files. */
 export async function openInstance(root: string, holder: string, kind: StoreName, servers: Servers, folder: string) {
   const require = createRequire(join(root, 'package.json'))
   const api: Api = Object.assign({}, ...ENTRY_POINTS.map((entry) => require(`holdfast${entry}`)))
+
   const pool = new pg.Pool({ connectionString: servers.postgres.url }).on('error', () => {})
   const redis = new Redis(serverUrl('redis', servers.redis.port))
   const sqliteDb = new DatabaseSync(join(folder, 'shop.db'))
   const sqliteOptions = { path: join(folder, 'leases.db'), Database: DatabaseSync }
+
   const storeUrls = kind === 'sqlite' ? [] : servers.members.map(({ port }) => serverUrl(kind, port))
   const { store, mysql, mongodb, closeClients } =
     kind === 'sqlite'
@@ -81,11 +84,13 @@ export async function openInstance(root: string, holder: string, kind: StoreName
   }
 
   const isMysql = kind === 'mysql'
-  /** The application's pool of MySQL if that is the store, and otherwise of Postgres. */
+  /** The application's MySQL pool if MySQL is the store, and otherwise its Postgres pool. */
   const sql = isMysql ? mysql : pool
+  /** Like `fenced`, but the application opens the transaction itself, and calls `admit` in it. */
   const admitted: FencedWrite = async (grant, work) => {
     const fence = isMysql ? api.mysqlFence(fenceOptions) : api.postgresFence(fenceOptions)
     await fence.install(sql)
+
     const tx = await (isMysql ? sql.getConnection() : sql.connect())
     try {
       await tx.query('begin')
@@ -105,7 +110,7 @@ export async function openInstance(root: string, holder: string, kind: StoreName
     leases,
     cache,
     sql,
-    // A case names the stores that have what it uses.
+    // Each case lists only the stores that have the features that it uses, so these casts are safe.
     records: records as Records,
     fenced: fencedWriteByStore[kind] as FencedWrite,
     admitted,

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { buildSync } from 'esbuild'
 import { ROOT } from '../../runner/projects.js'
 
-/** The commits of the latest release and, because users can skip releases, of the oldest in this major. */
+/** The commits of the latest release and, because users can skip releases, of the oldest in this major version. */
 export const RELEASES: Readonly<Record<string, string>> = {
   '1.0.0': '2be74211423c13cc61d71eb181788151896e56e6',
   '1.9.0': '7d4c887479d543b28932b2a7498d031cdc9c1d53',
@@ -14,15 +14,17 @@ export const RELEASES: Readonly<Record<string, string>> = {
 /** The module that opens each lease store. Every build has a copy, which imports that build. */
 export const STORE_MODULE_PATH = 'test/everyday/application/store.mjs'
 
-/** Returns the folder of the release. Inside it, the name `holdfast` resolves to that release. */
+/** Builds a release, and returns its folder. Inside it, the name `holdfast` resolves to that release. */
 export function buildRelease(commit: string): string {
   if (spawnSync('git', ['cat-file', '-e', commit], { cwd: ROOT }).status !== 0) {
     throw new Error(`the commit ${commit} of RELEASES is missing: in a shallow clone, run git fetch --unshallow`)
   }
+
   const cwd = join(ROOT, '.cache/releases', commit)
   mkdirSync(cwd, { recursive: true })
   execFileSync('git', ['archive', '-o', `${cwd}.tar`, commit, 'src', 'package.json'], { cwd: ROOT })
   execFileSync('tar', ['-xf', `${cwd}.tar`], { cwd })
+
   // The release's own build is slow, and could need its old tools.
   buildSync({ absWorkingDir: cwd, entryPoints: ['src/**/*.ts'], outdir: 'dist', target: 'es2022' })
   cpSync(join(ROOT, STORE_MODULE_PATH), join(cwd, STORE_MODULE_PATH))

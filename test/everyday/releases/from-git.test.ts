@@ -1,11 +1,17 @@
-// Earlier releases were installed with `git+file:`, which has to keep working. npm needs minutes to build that way.
+// Earlier releases were installed with `git+file:`, which has to keep working. npm takes minutes to build the package
+// that way, so only the soak runs this test.
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, it } from 'vitest'
 import { ROOT } from '../../runner/projects.js'
 import { SOAK } from '../../runner/soak.js'
 
-it.runIf(SOAK)('a project that installs Holdfast from git runs its first example', { timeout: 900_000 }, async () => {
-  const { stdout } = await promisify(execFile)('npx', ['tsx', 'scripts/check-packages.ts', 'git'], { cwd: ROOT })
-  expect(stdout).toContain("the README's first example, from git")
-})
+it.runIf(SOAK)(
+  "a project that installs Holdfast from git can run the README's first example",
+  { timeout: 900_000 },
+  async () => {
+    const { stdout } = await promisify(execFile)('npx', ['tsx', 'scripts/check-packages.ts', 'git'], { cwd: ROOT })
+
+    expect(stdout).toContain("the README's first example, from git")
+  },
+)

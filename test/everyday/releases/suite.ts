@@ -1,4 +1,4 @@
-// Runs each case with this version and an earlier release. Each goes first once, on fresh servers.
+// Runs each case with this version and an earlier release. Each of the two builds writes first once, on fresh servers.
 import { beforeAll, describe, it } from 'vitest'
 import { ROOT } from '../../runner/projects.js'
 import { createServerFolder, removeFolder } from '../../servers/folders.js'
@@ -7,30 +7,32 @@ import { type AppInstance, openInstance } from './app-instance.js'
 import { buildRelease, RELEASES } from './builds.js'
 import { ALL_STORES, cases } from './cases.js'
 
-describe.each(Object.entries(RELEASES))('beside %s', (version, commit) => {
-  const possible = cases.filter(({ since }) => since.localeCompare(version, 'en', { numeric: true }) <= 0)
-  let old: string
+describe.each(Object.entries(RELEASES))('alongside release %s', (version, commit) => {
+  const supportedCases = cases.filter(({ since }) => since.localeCompare(version, 'en', { numeric: true }) <= 0)
+  let oldRoot: string
   beforeAll(() => {
-    old = buildRelease(commit)
+    oldRoot = buildRelease(commit)
   })
 
   describe.each(ALL_STORES)('on %s,', (kind) => {
-    describe.each(['old', 'new'])('%s first', (first) => {
-      let a: AppInstance
-      let b: AppInstance
+    describe.each(['old', 'new'])('when the %s build writes first,', (firstWriter) => {
+      let first: AppInstance
+      let second: AppInstance
       beforeAll(async () => {
+        // SQLite has no server, so it gets only the Postgres and Redis that every instance uses.
         const servers = await startServers({ event: 'rolling-deploy', store: kind === 'sqlite' ? 'redis' : kind })
         const folder = createServerFolder('releases')
-        a = await openInstance(first === 'old' ? old : ROOT, 'a', kind, servers, folder)
-        b = await openInstance(first === 'old' ? ROOT : old, 'b', kind, servers, folder)
+        first = await openInstance(firstWriter === 'old' ? oldRoot : ROOT, 'a', kind, servers, folder)
+        second = await openInstance(firstWriter === 'old' ? ROOT : oldRoot, 'b', kind, servers, folder)
+
         return async () => {
-          await Promise.allSettled([a.close(), b.close()])
+          await Promise.allSettled([first.close(), second.close()])
           for (const server of new Set([servers.postgres, servers.redis, ...servers.members])) await server.stop()
           removeFolder(folder)
         }
       })
 
-      for (const { title, kinds, run } of possible) if (kinds.includes(kind)) it(title, () => run(a, b))
+      for (const { title, kinds, run } of supportedCases) if (kinds.includes(kind)) it(title, () => run(first, second))
     })
   })
 })

@@ -1,4 +1,5 @@
-// The databases of `storage-growth.test.ts`. Each finds its tables or keys in its own catalog, so new ones are counted too.
+// The databases of `storage-growth.test.ts`. Each lists its tables or keys from its own catalog, so that those of a new
+// feature are counted too.
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import type { RowDataPacket } from 'mysql2/promise'
@@ -29,11 +30,12 @@ import { loadDriver } from '../../stores/sqlite/drivers.js'
 
 export interface Database {
   open(): { store: LeaseStore & { prune(): Promise<number> }; records: Records }
+  /** Makes one fenced write. */
   fence(grant: Grant): unknown
   pruneFence(options: { prefix: string; olderThanMs: number }): unknown
   /** Uses the features of the cache that store something in this database. */
   useCache?(orders: string[]): Promise<void>
-  /** Moves all stored instants back. */
+  /** Moves all stored timestamps back by `ms`. */
   age(ms: number): Promise<void>
   /** The number of entries in each table or collection, or of the keys with each pattern. */
   count(): Promise<Record<string, number>>
@@ -41,20 +43,27 @@ export interface Database {
 
 type Query = (sql: string) => Promise<Record<string, unknown>[]>
 
-/** `columnsSql` lists all columns as `c`, with their tables as `t`. Instants end in `_us` or `_ms`, and are after 2001. */
+/**
+ * `columnsSql` lists every column as `c`, with its table as `t`. A value counts as a timestamp if its column's name
+ * ends in `_us` or `_ms`, and it is after 2001 (1e12 ms).
+ */
 function sqlAgeAndCount(query: Query, columnsSql: string): Pick<Database, 'age' | 'count'> {
   return {
     async age(ms) {
-      for (const { t, c } of await query(columnsSql)) {
-        const unitsPerMs = { _us: 1_000, _ms: 1 }[String(c).slice(-3)]
+      for (const { t: table, c: column } of await query(columnsSql)) {
+        const unitsPerMs = { _us: 1_000, _ms: 1 }[String(column).slice(-3)]
         if (unitsPerMs !== undefined)
-          await query(`update ${t} set ${c} = ${c} - ${ms * unitsPerMs} where ${c} > ${1e12 * unitsPerMs}`)
+          await query(
+            `update ${table} set ${column} = ${column} - ${ms * unitsPerMs} where ${column} > ${1e12 * unitsPerMs}`,
+          )
       }
     },
     async count() {
       const counts: Record<string, number> = {}
-      for (const { t } of await query(columnsSql)) {
-        if (t !== 'orders') counts[String(t)] ??= Number((await query(`select count(*) as n from ${t}`))[0]?.n)
+      for (const { t: table } of await query(columnsSql)) {
+        // `orders` is the application's own table.
+        if (table !== 'orders')
+          counts[String(table)] ??= Number((await query(`select count(*) as n from ${table}`))[0]?.n)
       }
       return counts
     },
@@ -64,14 +73,17 @@ function sqlAgeAndCount(query: Query, columnsSql: string): Pick<Database, 'age' 
 const listColumnsSql = (schema: string): string =>
   `select table_name as t, column_name as c from information_schema.columns where table_schema = '${schema}'`
 
+/** Inserts the orders while a cache follows their table, which fills the change log. */
 async function followOrders(cache: Cache, changes: ChangeSourceBackend, query: Query, orders: string[]): Promise<void> {
   await query('create table if not exists orders (id varchar(50))')
   const seenIds = new Set<string>()
   const follower = await cache.follow(changes, { orders: ({ id }) => seenIds.add(id) })
+
   await query(`insert into orders values ${orders.map((id) => `('${id}')`)}`)
   await waitUntil('the cache has seen all orders', () => orders.every((id) => seenIds.has(id)))
   await follower.close()
-  // A follower does this every 30 seconds.
+
+  // A running follower does this maintenance every 30 seconds.
   await (await changes.open(['orders'])).maintain()
 }
 
@@ -82,6 +94,7 @@ async function postgres(): Promise<Database> {
   const query: Query = async (sql) => (await pool.query(sql)).rows
   const fence = postgresFence()
   await fence.install(pool)
+
   return {
     ...sqlAgeAndCount(query, listColumnsSql('public')),
     open: () => ({ store: postgresStore(pool), records: postgresRecords(pool) }),
@@ -103,6 +116,7 @@ async function mysql(): Promise<Database> {
   const query: Query = async (sql) => (await pool.query<RowDataPacket[]>(sql))[0]
   const fence = mysqlFence()
   await fence.install(pool)
+
   return {
     ...sqlAgeAndCount(query, listColumnsSql('test')),
     open: () => ({ store: mysqlStore(pool), records: mysqlRecords(pool) }),
@@ -123,14 +137,18 @@ async function sqlite(): Promise<Database> {
     synchronous: 'normal',
   } as const
   await sqliteStore(options).close()
-  const [appDb, leasesDb] = [new options.Database(join(folder, 'app.db')), new options.Database(options.path)]
+
+  const appDb = new options.Database(join(folder, 'app.db'))
+  const leasesDb = new options.Database(options.path)
   onTestFinished(() => {
     for (const connection of [appDb, leasesDb]) connection.close()
     removeFolder(folder)
   })
+
   appDb.exec('PRAGMA synchronous = off')
   const fence = sqliteFence()
   fence.install(appDb)
+
   const columnsSql =
     "select s.name as t, i.name as c from sqlite_schema s, pragma_table_info(s.name) i where s.type = 'table'"
   const ageAndCountIn = (file: typeof appDb) =>
@@ -141,6 +159,7 @@ async function sqlite(): Promise<Database> {
     pruneFence: (pruning) => fence.prune(appDb, pruning),
     async age(ms) {
       await ageAndCountIn(leasesDb).age(ms)
+      // The `ended` column has timestamps inside its text.
       const rows = leasesDb.prepare('select key, ended from holdfast_lease where ended is not null').all()
       for (const { key, ended } of rows as { key: string; ended: string }[]) {
         leasesDb.prepare('update holdfast_lease set ended = ? where key = ?').run(String(ageValue(ended, ms)), key)
@@ -157,6 +176,7 @@ async function mongodb(): Promise<Database> {
   const appDb = client.db('app')
   const fence = mongodbFence(appDb)
   await fence.install()
+
   return {
     open: () => ({ store: mongodbStore(appDb), records: mongodbRecords(appDb) }),
     fence: (grant) => fence.transaction(grant),
@@ -179,19 +199,20 @@ async function mongodb(): Promise<Database> {
   }
 }
 
-/** In a stored value, an instant is a date or a number of 13 digits, also inside JSON. */
+/** Moves back the timestamps in a stored value. A timestamp is a date or a 13-digit number, also inside JSON. */
 function ageValue(value: unknown, ms: number): unknown {
   if (value instanceof Date) return new Date(Number(value) - ms)
   if (typeof value === 'string')
-    return value.replaceAll(/(?<=[:,])\d{13}\b/g, (instant) => String(Number(instant) - ms))
+    return value.replaceAll(/(?<=[:,])\d{13}\b/g, (timestamp) => String(Number(timestamp) - ms))
   return typeof value === 'number' && value > 1e12 && value < 1e13 ? value - ms : value
 }
 
+/** Shortens the remaining TTL of every key, which deletes the keys that would have expired. */
 const AGE_KEYS_LUA = `for _, key in ipairs(redis.call('keys', '*')) do
   local leftMs = redis.call('pttl', key)
   if leftMs >= 0 then redis.call('pexpire', key, leftMs - ARGV[1]) end
 end`
-/** The members of a collection count, so that no single key can grow unseen. */
+/** Counts the members of each collection, so that the growth of a single key is noticed too. */
 const KEY_SIZES_LUA = `local commands, sizes = { hash = 'hlen', set = 'scard', zset = 'zcard', list = 'llen', stream = 'xlen' }, {}
 for i, key in ipairs(redis.call('keys', '*')) do
   sizes[i] = { key, redis.call(commands[redis.call('type', key).ok] or 'exists', key) }
@@ -204,6 +225,7 @@ async function redis(): Promise<Database> {
   onTestFinished(() => client.quit().then(() => server.stop()))
   const fence = redisFence(client)
   await fence.install()
+
   return {
     open: () => ({ store: redisStore(client), records: redisRecords(client) }),
     fence: (grant) => fence.set(grant, `{${grant.key}}:state`, 'paid', { ttlMs: 60_000 }),
@@ -218,6 +240,7 @@ async function redis(): Promise<Database> {
     async count() {
       const counts: Record<string, number> = {}
       for (const [key, size] of (await client.eval(KEY_SIZES_LUA, 0)) as [string, number][]) {
+        // Groups the keys that differ only in their UUID.
         const pattern = key.replace(/[0-9a-f-]{36}/, '*')
         counts[pattern] = (counts[pattern] ?? 0) + size
       }

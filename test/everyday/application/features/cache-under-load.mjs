@@ -1,11 +1,11 @@
-// Two caches get more reads than their database could answer: one in Redis, and one in memory. Both follow its changes.
+// Two caches, one in Redis and one in memory, get more reads than their database could serve. Both follow its changes.
 import { createCache } from 'holdfast/cache'
 import { postgresChanges } from 'holdfast/postgres'
 import { redisCacheStore } from 'holdfast/redis'
 import { pause } from '../repeat.mjs'
 
 const KEY_COUNT = 20
-/** Each cache gets `KEYS` reads at this interval, or 200 a second. The pool answers 50 loads a second. */
+/** Each cache gets `KEY_COUNT` reads at this interval, or 200 a second. The pool can serve 50 loads a second. */
 const ROUND_MS = 100
 
 async function serveReads({ settings, pool, storeRedis, log, nowMs, stopping }, job) {
@@ -23,15 +23,18 @@ async function serveReads({ settings, pool, storeRedis, log, nowMs, stopping }, 
   })
   await cache.follow(postgresChanges(pool), { read_often: (row) => rows.invalidate(row.id) })
 
-  /** The work is done when all keys are read without a load. */
+  /** Logs `done` if all keys were read without a load, and otherwise `read`. */
   async function readAllKeys() {
-    const [startMs, { loads }] = [nowMs(), rows.stats]
+    const startMs = nowMs()
+    const loadsBefore = rows.stats.loads
     const values = await Promise.all(Array.from({ length: KEY_COUNT }, (_, id) => rows.get(id)))
-    log(rows.stats.loads === loads ? 'done' : 'read', { job, startMs, lowestValue: Math.min(...values) })
+    log(rows.stats.loads === loadsBefore ? 'done' : 'read', { job, startMs, lowestValue: Math.min(...values) })
   }
-  // Users do not wait for each other, so a round begins although the previous one has not finished.
+
+  // Users do not wait for each other, so a round starts even if the previous one has not finished.
   const rounds = []
   for (; !stopping.aborted; await pause(ROUND_MS, stopping)) rounds.push(readAllKeys().catch(() => {}))
+
   await Promise.all(rounds)
   await cache.close()
 }

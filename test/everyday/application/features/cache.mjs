@@ -1,4 +1,4 @@
-// A cache of counters in Redis. Release 2 has another shape, tags and a shorter ttl.
+// A Redis cache of counters. Release 2 changes the shape of the values, adds tags and shortens the TTL.
 import { createCache } from 'holdfast/cache'
 import { redisCacheStore, redisConnection } from 'holdfast/redis'
 import { Cluster } from 'ioredis'
@@ -11,6 +11,7 @@ function openCounters({ settings, pool, storeRedis, log, nowMs }) {
   // A busy machine must not count as an outage.
   const store = redisCacheStore(cluster ?? storeRedis, { prefix: `${tenant}:cache:` })
   const cache = createCache({ store, storeTimeoutMs: 5_000 })
+
   const field = release === 1 ? 'n' : 'count'
   const counters = cache.namespace('counters', {
     ttlMs: 600_000 / release,
@@ -27,16 +28,18 @@ function openCounters({ settings, pool, storeRedis, log, nowMs }) {
 
   /** Returns whether the read was a hit. */
   async function read(id) {
-    const [startMs, { hits }] = [nowMs(), counters.stats]
+    const startMs = nowMs()
+    const hitsBefore = counters.stats.hits
     const row = await counters.get(id)
     log('read', { id, startMs, n: row[field], rowTenant: row.tenant })
-    return counters.stats.hits > hits
+    return counters.stats.hits > hitsBefore
   }
 
   /** Writes one counter, and reads another. A hit after the write shows that its invalidation is not delayed. */
   async function work() {
     const [id, otherId] = [0, 1].map(() => Math.floor(Math.random() * 5 * scale))
     await read(otherId)
+
     const { rows } = await counters.update(id, () => pool.query(incrementSql, [tenant, id]))
     await read(id)
     const isHit = await read(id)

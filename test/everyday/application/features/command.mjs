@@ -1,4 +1,4 @@
-// A supervisor keeps `holdfast run` running. The job under the lease answers each line of input with its token.
+// A supervisor keeps `holdfast run` running. The job under the lease replies to each line of input with its token.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
@@ -9,7 +9,7 @@ const CLI_PATH = fileURLToPath(new URL('../../../../dist/cli/main.js', import.me
 const ECHO_TOKEN_PER_LINE = 'while read line; do echo "$HOLDFAST_TOKEN"; done'
 
 const preloadFlag = (code) => `--import=data:text/javascript,${encodeURIComponent(code)}`
-/** A crash of the application stands for a crash of its machine. */
+/** Kills the CLI when the application dies, because that crash stands for a crash of the whole machine. */
 const DIE_WITH_PARENT_FLAG = preloadFlag(`
   const die = () => process.kill(process.pid, 'SIGKILL')
   if (process.connected) process.on('disconnect', die).channel.unref()
@@ -17,7 +17,7 @@ const DIE_WITH_PARENT_FLAG = preloadFlag(`
 
 const storeUrl = ({ store, storeUrls }) => (store === 'quorum' ? `quorum:${storeUrls}` : storeUrls[0])
 
-/** Runs the command once, and logs how it ended. */
+/** Runs `job` once under `holdfast run`, and logs each of its replies and how the CLI exited. */
 async function runUnderCli({ settings, log, nowMs, stopping }, job, options = {}) {
   const { name, tenant, ttlMs, release, clockOffsetMs } = settings
   const flags = ['--wait', 'forever', '--ttl', `${ttlMs * release}ms`, '--holder', name, '--quiet']
@@ -32,28 +32,31 @@ async function runUnderCli({ settings, log, nowMs, stopping }, job, options = {}
       ...options,
     },
   )
+
   const stop = () => child.kill('SIGTERM')
   stopping.addEventListener('abort', stop)
   let stderr = ''
   child.stderr.on('data', (text) => (stderr += text))
   child.stdin.on('error', () => {})
   const closed = once(child, 'close')
+
   let startMs = nowMs()
   child.stdin.write('\n')
   for await (const token of createInterface(child.stdout)) {
-    // The job has answered at some time between `from` and now.
+    // The job replied at some point between `startMs` and now.
     log('done', { job: 'backup', token: Number(token), startMs })
     await pause(300, stopping)
     startMs = nowMs()
     child.stdin.write('\n')
   }
+
   const [code, signal] = await closed
   stopping.removeEventListener('abort', stop)
   log('ended', { job: 'backup', code, signal, stderr })
 }
 
 export async function run(app) {
-  // As under `timeout`, which limits a job that can hang.
+  // A job that can hang needs a time limit, like the one that the `timeout` program sets.
   if (app.settings.hangs) return await runUnderCli(app, ['sleep', '600'], { timeout: 2 * app.settings.ttlMs })
   while (!app.stopping.aborted) {
     await runUnderCli(app, ['sh', '-c', ECHO_TOKEN_PER_LINE])

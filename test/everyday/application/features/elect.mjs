@@ -1,4 +1,4 @@
-// One process at a time is the mailer.
+// The processes elect one leader, which runs the `mailer` job.
 import { hang } from '../repeat.mjs'
 import { runTaskUntilDone, untilStopping, workOneStep } from '../turns.mjs'
 

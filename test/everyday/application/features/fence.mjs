@@ -1,5 +1,5 @@
-// Each holder of `ledger` writes through a fence, and then tries the same with the grant that its process had before.
-// The fence is in Redis, MySQL or MongoDB if the leases are, and otherwise in the application's database.
+// Each holder of `ledger` writes through a fence, and then tries a stale write with its process's previous grant. The
+// fence is in Redis, MySQL or MongoDB if the leases are, and otherwise in the application's database.
 import { mongodbFence } from 'holdfast/mongodb'
 import { mysqlFence } from 'holdfast/mysql'
 import { postgresFence } from 'holdfast/postgres'
@@ -11,10 +11,12 @@ function openFence({ settings, pool, redis, mysql, mongodb }) {
     const fence = mongodbFence(mongodb)
     return { install() {}, write: (grant) => fence.transaction(grant) }
   }
+
   if (settings.store !== 'redis') {
     const fence = mysql === undefined ? postgresFence() : mysqlFence()
     return { install() {}, write: (grant) => fence.transaction(mysql ?? pool, grant) }
   }
+
   const fence = redisFence(redis)
   return {
     install: () => fence.install(),
@@ -25,11 +27,13 @@ function openFence({ settings, pool, redis, mysql, mongodb }) {
 function createWriter(app) {
   const fence = openFence(app)
   let latestGrant
+
   async function write(type, grant) {
     const startMs = app.nowMs()
     await fence.write(grant)
     app.log(type, { job: 'ledger', token: grant.token, startMs })
   }
+
   return async () => {
     if (latestGrant === undefined) await fence.install()
     const staleGrant = latestGrant
@@ -38,6 +42,7 @@ function createWriter(app) {
       latestGrant = grant
       return write('done', grant)
     })
+
     if (staleGrant === undefined) return
     await write('stale write', staleGrant).catch(({ code }) => app.log('refused', { job: 'ledger', code }))
   }

@@ -1,10 +1,11 @@
-// A row changes without any call of `invalidate`. Two caches learn of it from the database: one in Redis, one in memory.
+// A row changes, but its writer does not call `invalidate`. Two caches, one in Redis and one in memory, learn of the
+// change by following the database.
 import { createCache } from 'holdfast/cache'
 import { postgresChanges } from 'holdfast/postgres'
 import { redisCacheStore } from 'holdfast/redis'
 import { hang, pause, repeat } from '../repeat.mjs'
 
-/** A cache in memory promises 5 seconds. One in Redis may first need another process to take over. */
+/** An in-memory cache promises to lag at most 5 seconds. A Redis cache may first need another process to take over. */
 const MAX_LAG_MS = { memory: 5_000, redis: 15_000 }
 
 function openFollower(app, job) {
@@ -13,26 +14,30 @@ function openFollower(app, job) {
   const store = redisCacheStore(storeRedis, { prefix: `${tenant}:follow:` })
   const cache = createCache(job === 'redis' ? { store, storeTimeoutMs: 3_000 } : {})
   const load = async (id) => (await pool.query('select n from followed where id = $1', [id])).rows[0]?.n
-  // Only the handler of release 2 knows its namespace.
+  // Each release has its own namespace, which the other release's handler does not know.
   const rows = cache.namespace(`rows-${release}`, { load, ttlMs: () => 3_600_000 })
   const handlers = { followed: (row) => (hangs ? hang() : rows.invalidate(row.id)) }
   const id = `${tenant}/${name}/${job}/1`
   let isFollowing = false
 
+  /** Caches a row, changes it, and polls the cache until it has the new value or is too late. */
   async function work() {
     if (!isFollowing) await cache.follow(postgresChanges(pool), handlers)
     isFollowing = true
+
     await rows.get(id)
+    // Writes `scale` rows whose ids end in 1, 2 and so on. Only the first one is read.
     const written = await pool.query(
       `insert into followed select $1::text || generate_series(1, ${scale}), 1
       on conflict (id) do update set n = followed.n + 1 returning n`,
       [id.slice(0, -1)],
     )
+
     for (const committedAtMs = nowMs(); !stopping.aborted; await pause(100, stopping)) {
       const isLate = nowMs() - committedAtMs > MAX_LAG_MS[job]
       const n = await rows.get(id)
       if (n === written.rows[0].n) return log('done', { job })
-      // A server that has lost the write has the old value too.
+      // The read is stale only if the database has a newer value. A server that lost the write has the old one too.
       if (isLate) return n === (await load(id)) || log('stale', { job, committedAtMs })
     }
   }

@@ -1,4 +1,4 @@
-// Two locks: `orders` is taken for a moment again and again, and `import` is held until its signal aborts.
+// Two locks: `orders` is acquired repeatedly and held briefly, and `import` is held until its signal aborts.
 import { hang, repeat } from '../repeat.mjs'
 import { workOneStep } from '../turns.mjs'
 
@@ -7,9 +7,11 @@ export async function run(app) {
   const options = { ttlMs: settings.ttlMs * settings.release, waitMs: 60_000 }
   const processOrder = (lease) => workOneStep(app, 'orders', lease, settings.orderMs ?? 20)
   const repeatOrders = (_, i) => repeat(app, 'orders', () => leases.hold(`orders-${i}`, options, processOrder))
+
   if (settings.hangs) {
     await leases.hold('import', { ...options, maxHoldMs: settings.ttlMs }, () => hang(log('hung', { job: 'import' })))
   }
+
   const holdImport = () =>
     leases.hold('import', options, async (lease) => {
       while (!lease.signal.aborted) await workOneStep(app, 'import', lease, 100)

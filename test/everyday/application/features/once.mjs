@@ -1,5 +1,5 @@
-// All processes charge the same payments: one for each 300 ms of the machine's clock. The records are in Redis or
-// MongoDB if the leases are, and otherwise in the application's database.
+// All processes try to charge the same payments, one for every 300 ms of the machine's clock. The idempotency records
+// are in Redis or MongoDB if the leases are, and otherwise in the application's database.
 import { once } from 'holdfast/idempotency'
 import { mongodbRecords } from 'holdfast/mongodb'
 import { postgresRecords } from 'holdfast/postgres'
@@ -16,6 +16,7 @@ function openRecords({ settings, pool, storeRedis, mongodb }) {
 async function pay({ settings, log, nowMs, stopping }, records) {
   const key = `${settings.tenant}/payment-${Math.floor(nowMs() / PERIOD_MS)}`
   const options = { key, fingerprint: 'the same', ttlMs: settings.ttlMs * settings.release, signal: stopping }
+
   const receipt = await once(records, options, async () => {
     log('charged', { job: 'payments', key })
     await (settings.hangs ? hang() : pause(20))

@@ -1,4 +1,4 @@
-// The processes share the partitions of the orders. With `hangs`, a call for one id of each partition never ends.
+// The processes share the partitions of the orders. With `hangs`, the call for one id in each partition never settles.
 import { hang } from '../repeat.mjs'
 import { runTaskUntilDone, untilStopping, workOneStep } from '../turns.mjs'
 
@@ -25,7 +25,7 @@ export function run(app) {
   return untilStopping(app)
 }
 
-/** Of two short lives at the same time, each may get only one partition. */
+/** When two short-lived processes run concurrently, each may get only one partition. */
 export function runOnce(app) {
   const servedJobs = new Set()
   const wantedCount = app.settings.isAlone ? 2 : 1

@@ -1,4 +1,5 @@
-// A report runs each second, and may finish at a shutdown. Release 2 has a cron pattern with other times.
+// A report runs about once a second, and is allowed to finish during a shutdown. Release 2 replaces the interval with a
+// cron pattern, so its runs are due at different times.
 import { hang, pause } from '../repeat.mjs'
 import { runTaskUntilDone, untilStopping } from '../turns.mjs'
 
@@ -8,6 +9,7 @@ function scheduleReport({ leases, settings, log }, name, onRun) {
     finishOnShutdown: true,
     maxHoldMs: settings.hangs ? settings.ttlMs : undefined,
   }
+
   return leases.schedule(name, settings.release === 1 ? 900 : '* * * * * *', options, async (run) => {
     if (settings.hangs) await hang(log('hung', { job: 'report' }))
     const time = run.scheduledFor.getTime()

@@ -1,4 +1,5 @@
-// Two callers in each process compete for the places of a semaphore. The second release has one place more.
+// Two callers in each process compete for the permits of a semaphore. Release 1 has two permits, and release 2 has
+// three.
 import { hang, pause, repeat } from '../repeat.mjs'
 
 const semaphoreLimit = ({ release }) => 1 + release
@@ -20,6 +21,7 @@ export async function run(app) {
     const options = { limit: semaphoreLimit(settings), maxHoldMs: settings.ttlMs, waitMs: 60_000 }
     await Promise.all([leases.hold('uploads-0', options, hungUpload), leases.hold('uploads-0', options, hungUpload)])
   }
+
   const runCaller = (_, i) => repeat(app, 'uploads', () => upload(app, `uploads-${i % settings.scale}`), 150)
   await Promise.all(Array.from({ length: 2 * settings.scale }, runCaller))
 }

@@ -1,5 +1,5 @@
-// A scheduled job that nests other features: it locks two accounts, reads a fee from the cache, and writes in a
-// transaction of Drizzle with `admit`.
+// A scheduled job that combines other features: it locks two accounts, reads a fee from the cache, and writes in a
+// Drizzle transaction that it fences with `admit`.
 import { drizzle } from 'drizzle-orm/node-postgres'
 import { bigint, pgTable, text } from 'drizzle-orm/pg-core'
 import { createCache } from 'holdfast/cache'
@@ -15,7 +15,7 @@ const settlements = pgTable('settlements', { tenant: text(), time: bigintColumn(
 
 function openSettlement({ settings, leases, storeRedis, log }) {
   const { tenant, ttlMs, hangs } = settings
-  // `query_timeout` does not cover a login, which would hang for ever if its connection went silent.
+  // `query_timeout` does not cover connecting, which would hang forever on a half-open connection.
   const timeouts = { ...PG_OPTIONS, connectionTimeoutMillis: 10_000 }
   // Drizzle sets no error listener on the connection of a transaction.
   const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1, ...timeouts })
@@ -23,6 +23,7 @@ function openSettlement({ settings, leases, storeRedis, log }) {
     .on('connect', (client) => client.on('error', () => {}))
   const db = drizzle(pool)
   const fence = postgresFence()
+
   const redisCacheOptions = { store: redisCacheStore(storeRedis, { prefix: `${tenant}:fees:` }), storeTimeoutMs: 5_000 }
   const cache = createCache(settings.store === 'redis' ? redisCacheOptions : {})
   const fees = cache.namespace('fees', { ttlMs: 5_000, load: async (id) => `${id} of ${tenant}` })
@@ -31,8 +32,10 @@ function openSettlement({ settings, leases, storeRedis, log }) {
   async function settle(time) {
     if (!isInstalled) await fence.install(db)
     isInstalled = true
+
     await leases.hold(['account-a', 'account-b'], { waitMs: 60_000 }, async ({ grants: [grant] }) => {
       const fee = await fees.get('fee')
+
       // If `begin` fails, Drizzle never returns a connection that it has taken from the pool itself.
       const client = await pool.connect()
       await drizzle(client)
@@ -43,7 +46,7 @@ function openSettlement({ settings, leases, storeRedis, log }) {
         .then(
           () => client.release(),
           (error) => {
-            client.release(error) // The connection may be silent, or lead to a former primary.
+            client.release(error) // The connection may be half-open, or lead to a former primary.
             throw error
           },
         )

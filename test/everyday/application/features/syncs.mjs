@@ -1,6 +1,6 @@
-// One schedule for each row of a table, with a limit and further attempts. Each second, half of the entries are due.
-// Some of them fail on purpose. Release 2 does not list the last entry. `scale` is ignored, because a small machine
-// would not get to the further attempts of ten times the entries.
+// A schedule set with one entry for each row of a table, a concurrency limit and retries. Half of the entries are due
+// each second, and some fail on purpose. Release 2 does not list the last entry. `scale` is ignored, because with ten
+// times the entries, a small machine would never get to the retries.
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { scheduleEach } from 'holdfast'
 import { hang, pause } from '../repeat.mjs'
@@ -9,11 +9,14 @@ import { runTaskUntilDone, untilStopping } from '../turns.mjs'
 const ENTRY_COUNT = 6
 const FAIL_ONCE_IDS = [0, 1]
 const FAIL_ALWAYS_ID = 2
-/** Only one entry hangs. Each hung run keeps a permit for `maxHoldMs` and `drainMs`, so two would hold up all others. */
+/** Only one entry hangs. A hung run keeps its permit for `maxHoldMs` and `drainMs`, so two would block all others. */
 const HANG_ID = 3
 const MAX_ATTEMPTS = 3
 
-/** Listens only until this failure is reported, so that all other failures are still printed as warnings. */
+/**
+ * Returns an error to throw, and calls `onReport` when Holdfast reports it. The listener is removed at that point, so
+ * that all other failures are still printed as warnings.
+ */
 function plannedFailure(onReport) {
   const error = new Error('a planned failure')
   subscribe('holdfast:work-failed', function listener({ cause, retryInMs }) {
@@ -45,12 +48,14 @@ function startScheduleSet({ leases, settings, pool, log, nowMs }, onDone) {
   return scheduleEach(leases, 'sync', options, async (run) => {
     const { id } = run
     if (hangs && id === HANG_ID) await hang(log('hung', { job: 'sync' }))
+
     const attempt = { id, time: run.scheduledFor.getTime(), startMs: nowMs() }
     log('started', attempt)
     const fails = id === FAIL_ALWAYS_ID || (FAIL_ONCE_IDS.includes(id) && (await isFirstAttempt(id, attempt.time)))
     await pause(50, run.signal)
     const endMs = nowMs()
     if (run.signal.aborted || !run.held) return
+
     log('worked', { ...attempt, endMs, limit, fails })
     if (fails) throw plannedFailure((retryInMs) => log('reported', { ...attempt, retryInMs }))
     run.markDone()

@@ -1,4 +1,4 @@
-// Each process counts under a key of its own, through write-behind. `save` records every value in a table.
+// Each process increments a counter under its own key, with write-behind. `save` appends every value to a table.
 import { createCache } from 'holdfast/cache'
 import { postgresJournal } from 'holdfast/postgres'
 import { hang, repeat } from '../repeat.mjs'
@@ -20,6 +20,7 @@ function openCounter({ settings, pool, log }) {
   })
   const cache = createCache()
   const counts = cache.namespace('counts', { writeBehind })
+
   let n = 0
   const increment = async (key) => {
     const value = ++n
@@ -29,7 +30,7 @@ function openCounter({ settings, pool, log }) {
   return { cache, increment, key: `${tenant}/${settings.name}` }
 }
 
-/** The work is done when a value has reached the table. */
+/** Logs `done` for each value after `lastSaved` that has reached the table, and returns the highest saved value. */
 async function logSaved({ pool, log }, key, lastSaved) {
   const { rows } = await pool.query('select max(n) as n from counts where key = $1', [key])
   for (let n = lastSaved; n < rows[0].n; n++) log('done', { job: 'save' })
