@@ -14,13 +14,14 @@ defineEventTests(
   'existing and new processes work while one of three servers is frozen',
   ['quorum'],
   async (deployment) => {
-    const [oldProcess] = await deployment.startTwo()
+    const oldProcesses = await deployment.startTwo()
 
     await (deployment.storeServer as RedisServer).freeze()
 
-    await deployment.expectProgressIn(await deployment.start())
-    await deployment.expectProgress({ sinceMs: nowMs() + deployment.ttlMs })
-    await oldProcess.stop()
+    const newProcess = await deployment.start()
+    await deployment.expectProgressIn(newProcess)
+    await deployment.expectProgressInAll([...oldProcesses, newProcess])
+    await oldProcesses[0].stop()
   },
 )
 
@@ -30,7 +31,7 @@ defineEventTests(
   ['mongodb'],
   async (deployment) => {
     const members = deployment.servers.members as MongodbServer[]
-    await deployment.startTwo(REPLICA_SET_SETTINGS)
+    const oldProcesses = await deployment.startTwo(REPLICA_SET_SETTINGS)
 
     const primary = await waitForPrimary(members)
     // Freezes a secondary that is not the sync source of any member. A member that replicated from it would stall too,
@@ -40,8 +41,9 @@ defineEventTests(
     const secondary = members.find(({ host }) => !syncSources.includes(host)) as MongodbServer
     await secondary.freeze()
 
-    await deployment.expectProgressIn(await deployment.start(REPLICA_SET_SETTINGS))
-    await deployment.expectProgress({ sinceMs: nowMs() + REPLICA_SET_SETTINGS.ttlMs })
+    const newProcess = await deployment.start(REPLICA_SET_SETTINGS)
+    await deployment.expectProgressIn(newProcess)
+    await deployment.expectProgressInAll([...oldProcesses, newProcess])
   },
 )
 
