@@ -1,5 +1,5 @@
 // The surroundings of simulated caches: a store that loses data, processes that pause and crash, and a network that
-// delays, reorders and drops. Everything follows from one seed.
+// delays, reorders and drops packets. One seed determines every random choice, so a run can be repeated.
 import type { CacheBackend, ClientConnectionState, MessageListener } from '../../../src/cache/backend/contract.js'
 import type { Clock, Timer } from '../../../src/core/clock.js'
 import type { Random } from '../../../src/core/random.js'
@@ -7,27 +7,32 @@ import { VirtualClock } from '../../../src/testing/clock.js'
 import { seededRandom } from '../../../src/testing/random.js'
 import type { Library } from './library.js'
 
-/** Some races need an otherwise healthy system, because any other fault would drop the old value too. */
+/**
+ * The fault that a run concentrates on. Some races show only in an otherwise healthy system, because any other fault
+ * would also remove the stale value.
+ */
 export type FaultFocus = 'lost invalidations' | 'lost messages' | 'late epochs' | 'restart' | 'failover'
 
+/** The virtual clock, the random numbers and the network conditions that all processes of a run share. */
 export class Environment {
   readonly focus: FaultFocus | undefined
   readonly clock = new VirtualClock()
   readonly random: Random
-  /** These differ from run to run, because each race needs its own timing. */
-  readonly #networkMs: number
-  readonly messageLoss: number
-  readonly pauseAfterCall: number
-  readonly #slowPackets: number
+
+  // The network conditions differ from run to run, because each race needs its own timing.
+  readonly #usualLatencyMaxMs: number
+  readonly messageLossRate: number
+  readonly pauseAfterCallRate: number
+  readonly #slowPacketRate: number
 
   constructor(seed: number, focus?: FaultFocus) {
     this.focus = focus
     this.random = seededRandom(seed)
-    this.#networkMs = this.pick([5, 40, 150])
-    this.messageLoss = focus ? 0.5 : this.pick([0, 0.3, 1])
-    this.pauseAfterCall = focus ? 0 : this.pick([0, 0, 0.03])
-    // The window of a failover is stated for a network that answers within the timeout.
-    this.#slowPackets = focus === 'failover' ? 0 : this.pick([0, 0.15])
+    this.#usualLatencyMaxMs = this.pick([5, 40, 150])
+    this.messageLossRate = focus ? 0.5 : this.pick([0, 0.3, 1])
+    this.pauseAfterCallRate = focus ? 0 : this.pick([0, 0, 0.03])
+    // The cache limits stale reads after a failover only on a network that responds within the timeout.
+    this.#slowPacketRate = focus === 'failover' ? 0 : this.pick([0, 0.15])
   }
 
   get nowMs(): number {
@@ -48,7 +53,7 @@ export class Environment {
   }
 
   latencyMs(): number {
-    return this.chance(this.#slowPackets) ? 450 - this.randomMs(400) : this.randomMs(this.#networkMs)
+    return this.chance(this.#slowPacketRate) ? 450 - this.randomMs(400) : this.randomMs(this.#usualLatencyMaxMs)
   }
 
   wait(ms: number): Promise<void> {
@@ -57,32 +62,35 @@ export class Environment {
 }
 
 export interface FaultyStore extends CacheBackend {
-  /** Loses one thing, as Redis does when it evicts a key. */
+  /** Loses a random entry, tag, ticket, epoch or counter, as Redis does when it evicts a key. */
   evict(): void
-  /** A server with the data of this moment and a history of its own: a snapshot, or a promoted replica. */
+  /** Copies the current data to a server with a new history id, which serves as a snapshot or a promoted replica. */
   fork(): FaultyStore
   /** Goes back to the data of a fork, and breaks all connections. */
   restartFrom(snapshot: FaultyStore): void
 }
 
-export function createFaultyStore({ MemoryCacheStore, MemoryBudget }: Library, world: Environment): FaultyStore {
-  const newCounter = () => Math.floor(world.random.unit() * 2 ** 32) * 10_000
-  let histories = 0
+export function createFaultyStore({ MemoryCacheStore, MemoryBudget }: Library, env: Environment): FaultyStore {
+  // A store that has lost a counter starts a new one at a distant value.
+  const newCounter = () => Math.floor(env.random.unit() * 2 ** 32) * 10_000
+  let historyCount = 0
+
   class Store extends MemoryCacheStore {
     override readonly link = { breaks: 0, error: undefined }
     readonly #budget: InstanceType<typeof MemoryBudget>
 
     constructor(budget = new MemoryBudget(2 ** 30)) {
-      super(world.clock, budget)
+      super(env.clock, budget)
       this.#budget = budget
     }
 
     evict(): void {
-      const map = world.focus
+      // Without a map, a counter is lost. A run with a focus loses only counters.
+      const map = env.focus
         ? undefined
-        : world.pick([this.texts, this.texts, this.tickets, this.epochs, undefined, undefined])
-      if (map !== undefined) map.delete(world.pick([...map.keys()]))
-      else if (world.chance(0.5)) this.tagCounter = newCounter()
+        : env.pick([this.texts, this.texts, this.tickets, this.epochs, undefined, undefined])
+      if (map !== undefined) map.delete(env.pick([...map.keys()]))
+      else if (env.chance(0.5)) this.tagCounter = newCounter()
       else this.sequence = newCounter()
     }
 
@@ -104,12 +112,14 @@ export function createFaultyStore({ MemoryCacheStore, MemoryBudget }: Library, w
       this.sequence = snapshot.sequence
       this.tagCounter = snapshot.tagCounter
       this.historyOfEpoch = snapshot.historyOfEpoch
-      this.history = `history ${++histories}`
+
+      this.history = `history ${++historyCount}`
       // A real epoch is random, so it differs from those of all other servers.
-      this.lastEpoch = 1_000 * histories
+      this.lastEpoch = 1_000 * historyCount
       this.link.breaks++
     }
   }
+
   return new Store()
 }
 
@@ -123,31 +133,31 @@ export class SimulatedProcess implements Clock {
   pausedUntilMs = 0
   disconnectedUntilMs = 0
   hasCrashed = false
-  /** The new primary, once this process has moved there. */
+  /** The new primary, once this process has connected to it. */
   newPrimary: CacheBackend | undefined
-  readonly #world: Environment
-  /** The clocks of different machines have nothing in common. */
+  readonly #env: Environment
+  /** Each process has its own offset, because the clocks of different machines are not synchronized. */
   readonly #offsetMs: number
-  readonly #callLoss: number
+  readonly #callLossRate: number
 
-  constructor(world: Environment) {
-    this.#world = world
-    this.#offsetMs = world.randomMs(1_000_000)
-    this.#callLoss = world.focus ? 0 : world.pick([0, 0, 0, 0, 0.4])
+  constructor(env: Environment) {
+    this.#env = env
+    this.#offsetMs = env.randomMs(1_000_000)
+    this.#callLossRate = env.focus ? 0 : env.pick([0, 0, 0, 0, 0.4])
   }
 
   monoMs(): number {
-    return this.#world.nowMs + this.#offsetMs
+    return this.#env.nowMs + this.#offsetMs
   }
 
   wallMs(): number {
-    return this.#world.clock.wallMs() - this.#offsetMs
+    return this.#env.clock.wallMs() - this.#offsetMs
   }
 
   setTimer(delayMs: number, run: () => void): Timer {
-    const { clock } = this.#world
+    const { clock } = this.#env
     const fire = () => {
-      const pausedMs = this.pausedUntilMs - this.#world.nowMs
+      const pausedMs = this.pausedUntilMs - this.#env.nowMs
       if (pausedMs > 0) timer = clock.setTimer(pausedMs, fire)
       else if (!this.hasCrashed) run()
     }
@@ -159,12 +169,12 @@ export class SimulatedProcess implements Clock {
     return new Promise((resolve) => this.setTimer(ms, resolve))
   }
 
-  /** The store as this process sees it. */
+  /** Returns the store behind this process's unreliable connection, which delays and loses calls and messages. */
   connect(store: CacheBackend): CacheBackend {
-    const world = this.#world
+    const env = this.#env
     const subscribe = (listener: MessageListener) =>
       store.subscribe((...message) => {
-        if (!world.chance(world.messageLoss)) this.setTimer(world.latencyMs(), () => listener(...message))
+        if (!env.chance(env.messageLossRate)) this.setTimer(env.latencyMs(), () => listener(...message))
       })
     const breaks = () => store.link.breaks + (this.newPrimary === undefined ? 0 : 1)
     const link: ClientConnectionState = {
@@ -173,6 +183,7 @@ export class SimulatedProcess implements Clock {
         return breaks()
       },
     }
+
     return new Proxy(store, {
       get: (_, member: keyof CacheBackend) => {
         if (member === 'kind' || member === 'prefix' || member === 'isClustered' || member === 'silenceAdvice')
@@ -180,28 +191,33 @@ export class SimulatedProcess implements Clock {
         if (member === 'isClientClosed') return false
         if (member === 'link') return link
         if (member === 'subscribe') return subscribe
+
         return (...args: unknown[]) => {
           const server = this.newPrimary ?? store
-          if (member === 'status' && world.focus === 'late epochs' && world.chance(0.1)) {
-            this.pausedUntilMs = world.nowMs + 1_500
+          // The process pauses after it has requested the epochs, so they may be outdated when it reads the response.
+          if (member === 'status' && env.focus === 'late epochs' && env.chance(0.1)) {
+            this.pausedUntilMs = env.nowMs + 1_500
           }
-          return member === 'invalidate' && world.focus === 'lost invalidations' && world.chance(0.6)
+          return member === 'invalidate' && env.focus === 'lost invalidations' && env.chance(0.6)
             ? Promise.reject(new Error('refused'))
-            : this.#call(() => Reflect.apply(server[member], server, args))
+            : this.#callOverNetwork(() => Reflect.apply(server[member], server, args))
         }
       },
     })
   }
 
-  async #call(operation: () => Promise<unknown>): Promise<unknown> {
-    const world = this.#world
-    if (world.chance(world.pauseAfterCall)) this.pausedUntilMs = world.nowMs + 2_500 - world.randomMs(2_000)
-    await world.wait(world.latencyMs())
-    const isBroken = world.nowMs < this.disconnectedUntilMs || world.chance(this.#callLoss)
-    const answer = isBroken && world.chance(0.8) ? undefined : await operation()
-    await this.wait(world.latencyMs())
-    if (!isBroken) return answer
-    if (world.chance(0.2)) await new Promise(() => {})
+  /** Sends a call over the network. On a broken connection the call may still take effect, and it fails or hangs. */
+  async #callOverNetwork(operation: () => Promise<unknown>): Promise<unknown> {
+    const env = this.#env
+    if (env.chance(env.pauseAfterCallRate)) this.pausedUntilMs = env.nowMs + 2_500 - env.randomMs(2_000)
+    await env.wait(env.latencyMs())
+
+    const isBroken = env.nowMs < this.disconnectedUntilMs || env.chance(this.#callLossRate)
+    const response = isBroken && env.chance(0.8) ? undefined : await operation()
+    await this.wait(env.latencyMs())
+
+    if (!isBroken) return response
+    if (env.chance(0.2)) await new Promise(() => {})
     throw new Error('connection lost')
   }
 }

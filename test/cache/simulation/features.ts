@@ -1,7 +1,7 @@
-// The options and features of the cache that the simulation of pairs combines.
+// The cache's options and features. pairs.test.ts simulates every combination of two.
 import type { CacheOptions, NamespaceOptions } from '../../../src/cache/index.js'
 
-/** The field of a row whose class the cache can keep only through `types` or `codec`. */
+/** The class of a row's price. The cache can restore its instances only with `types` or `codec`. */
 export class Money {
   constructor(readonly cents: number) {}
 }
@@ -9,7 +9,7 @@ export class Money {
 export interface Row {
   readonly key: number
   readonly version: number
-  /** The release whose code has made the object. */
+  /** The release of the application that created this object. */
   readonly release: number
   readonly price: Money | number
 }
@@ -19,10 +19,11 @@ export type WriteKind = 'invalidate' | 'update' | 'transaction' | 'ambient' | 's
 export interface Feature {
   readonly cacheOptions?: CacheOptions
   readonly namespaceOptions?: NamespaceOptions<number, Row>
+  /** The kinds of write that the feature adds to a run. */
   readonly writes?: readonly WriteKind[]
 }
 
-/** A feature without options here needs parts of the run, so deployment.ts or pairs.ts asks for it by its name. */
+/** A feature without options here depends on the state of a run, so deployment.ts or pairs.ts enables it by name. */
 export const features = {
   eventual: { namespaceOptions: { consistency: 'eventual' } },
   strong: { namespaceOptions: { consistency: 'strong' } },
@@ -68,14 +69,14 @@ export const features = {
 export type FeatureName = keyof typeof features
 export type Pair = readonly [FeatureName, FeatureName]
 
-const names = Object.keys(features) as FeatureName[]
+const featureNames = Object.keys(features) as FeatureName[]
 
-/** These two are not combinations, because each feature excludes the other by its meaning. */
-const EXCLUSIVE = ['eventual + strong', 'no store + an outage of the store']
+/** These pairs are not simulated, because their two features contradict each other. */
+const CONTRADICTORY_PAIRS = ['eventual + strong', 'no store + an outage of the store']
 
-export const pairs = names
-  .flatMap((first, i) => names.slice(i + 1).map((second): Pair => [first, second]))
-  .filter((pair) => !EXCLUSIVE.includes(pair.join(' + ')))
+export const pairs = featureNames
+  .flatMap((first, i) => featureNames.slice(i + 1).map((second): Pair => [first, second]))
+  .filter((pair) => !CONTRADICTORY_PAIRS.includes(pair.join(' + ')))
 
 /** The pairs that `cache.namespace` rejects. The reference lists them. */
 export const REJECTED_PAIRS = [

@@ -1,7 +1,8 @@
-// The simulated database, and the promises against which every read is checked. A row is its version number.
+// Records the commits of a simulated run, and checks that each read is as fresh as the cache guarantees. A row is
+// represented by its version number, which starts at 1.
 import type { Environment, SimulatedProcess } from './environment.js'
 
-/** From `fromMs` on, reads of `key` have to return at least `version`: in one process, or in all. */
+/** From `fromMs` on, reads of `key` must return at least `version`, in `onlyProcess` or else in every process. */
 interface Requirement {
   readonly key: number
   readonly version: number
@@ -13,16 +14,16 @@ interface Requirement {
 export class History {
   readonly violations: string[] = []
   checkedReads = 0
-  /** The window of a failover. A read that overlaps it may return an old value. */
-  failoverWindow = { fromMs: 0, toMs: 0 }
-  readonly #world: Environment
+  /** A read that overlaps this time may be stale, because the store is failing over or has just recovered. */
+  exemptWindow = { fromMs: 0, toMs: 0 }
+  readonly #env: Environment
   readonly #versions = new Map<number, number>()
   readonly #requirements: Requirement[] = []
   readonly #maxAgeMs: number
 
-  /** `maxAgeMs`: how long after a commit the old value may be read, whatever goes wrong. */
-  constructor(world: Environment, maxAgeMs: number) {
-    this.#world = world
+  /** `maxAgeMs`: for how long after a commit a read may be stale, whatever goes wrong. */
+  constructor(env: Environment, maxAgeMs: number) {
+    this.#env = env
     this.#maxAgeMs = maxAgeMs
   }
 
@@ -38,23 +39,28 @@ export class History {
   }
 
   requireVersion(afterMs: number, requirement: Omit<Requirement, 'fromMs'>): void {
-    this.#requirements.push({ ...requirement, fromMs: this.#world.nowMs + afterMs })
+    this.#requirements.push({ ...requirement, fromMs: this.#env.nowMs + afterMs })
   }
 
-  /** Notes what a read that begins now has to see. Returns the function that checks its result. */
+  /** Collects the requirements for a read that begins now. Returns the function that checks the read's result. */
   beginRead(process: SimulatedProcess, key: number): (version: number | undefined) => void {
-    const { nowMs } = this.#world
-    const due = this.#requirements.filter(
-      (one) => one.key === key && one.fromMs <= nowMs && (one.onlyProcess ?? process) === process,
+    const { nowMs: startedAtMs } = this.#env
+    const dueRequirements = this.#requirements.filter(
+      (requirement) =>
+        requirement.key === key &&
+        requirement.fromMs <= startedAtMs &&
+        (requirement.onlyProcess ?? process) === process,
     )
+
     return (version = 0) => {
       this.checkedReads++
-      const missed = due.find((one) => one.version > version)
-      const read = `a read of key ${key} at ${nowMs} ms returned version ${version}`
-      const isExempt = this.#world.nowMs >= this.failoverWindow.fromMs && nowMs < this.failoverWindow.toMs
-      if (missed !== undefined && !isExempt)
-        this.violations.push(`old value: ${read}, not ${missed.version}, though ${missed.reason}`)
-      if (version > this.version(key)) this.violations.push(`uncommitted value: ${read}`)
+      const unmet = dueRequirements.find((requirement) => requirement.version > version)
+      const description = `a read of key ${key} at ${startedAtMs} ms returned version ${version}`
+      const isExempt = this.#env.nowMs >= this.exemptWindow.fromMs && startedAtMs < this.exemptWindow.toMs
+
+      if (unmet !== undefined && !isExempt)
+        this.violations.push(`stale value: ${description}, not ${unmet.version}, though ${unmet.reason}`)
+      if (version > this.version(key)) this.violations.push(`uncommitted value: ${description}`)
     }
   }
 }

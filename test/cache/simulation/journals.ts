@@ -1,4 +1,4 @@
-// The table of a write-behind journal in the simulated database, with the rules that write/journal.ts states.
+// A write-behind journal in the simulated database. It implements the contract of src/cache/write/journal.ts.
 import type { JournalBackend, JournalScope, StoredJournalEntry } from '../../../src/cache/write/journal.js'
 import type { Database } from './database.js'
 import type { Row } from './features.js'
@@ -9,6 +9,7 @@ const QUERY_MS = 5
 /** The writes of an open transaction. */
 type Transaction = (readonly [number, Row])[]
 
+/** Whether a process can decode the entry. If not, the entry is foreign to that process. */
 const isReadable = ({ meets }: JournalScope, { needs }: StoredJournalEntry) =>
   needs.every((need) => meets.includes(need))
 
@@ -18,7 +19,8 @@ export class JournalTable {
   readonly #writeRow: (key: number, version: number) => void
   #entries: StoredJournalEntry[] = []
   #lastId = 0
-  #taking: Promise<unknown> | undefined
+  /** Acts as the journal's lock, because only one process at a time may take entries. */
+  #runningTake: Promise<unknown> | undefined
 
   constructor(database: Database, history: History, writeRow: (key: number, version: number) => void) {
     this.#database = database
@@ -26,7 +28,7 @@ export class JournalTable {
     this.#writeRow = writeRow
   }
 
-  /** Returns the journal of one process. */
+  /** Returns the journal for one process, which runs this release of the application. */
   open(release: number): JournalBackend<number, Row> {
     const query = <Result>(effect: () => Result) => this.#database.query(QUERY_MS, effect)
     return {
@@ -43,12 +45,13 @@ export class JournalTable {
       append: (_, entries) =>
         query(() => {
           for (const entry of entries) {
+            // A write counts as committed once it is in the journal. The number in the entry's name is its key.
             this.#history.commit(Number(/\d+/.exec(entry.name)))
             this.#entries.push({ ...entry, id: String(++this.#lastId) })
           }
         }),
       newest: (_, names) =>
-        query(() => names.flatMap((name) => this.#entries.findLast((one) => one.name === name) ?? [])),
+        query(() => names.flatMap((name) => this.#entries.findLast((entry) => entry.name === name) ?? [])),
       remaining: (_, ids) => query(() => ids.filter((id) => this.#entries.some((entry) => entry.id === id))),
       backlog: (scope) =>
         query(() => {
@@ -60,11 +63,12 @@ export class JournalTable {
             other: undefined,
           }
         }),
-      take: async (request, use) => {
-        while (request.wait && this.#taking !== undefined) await this.#taking
-        if (this.#taking !== undefined) return false
-        const taking = this.#take(request, use)
-        this.#taking = taking.catch(() => {}).then(() => (this.#taking = undefined))
+      take: async (request, saveEntries) => {
+        while (request.wait && this.#runningTake !== undefined) await this.#runningTake
+        if (this.#runningTake !== undefined) return false
+
+        const taking = this.#take(request, saveEntries)
+        this.#runningTake = taking.catch(() => {}).then(() => (this.#runningTake = undefined))
         return taking
       },
       drop: () => Promise.reject(new Error('the simulation deletes no rows')),
@@ -72,17 +76,21 @@ export class JournalTable {
     }
   }
 
-  async #take(...[request, use]: Parameters<JournalBackend<number, Row>['take']>): Promise<boolean> {
+  async #take(...[request, saveEntries]: Parameters<JournalBackend<number, Row>['take']>): Promise<boolean> {
     const taken = await this.#database.query(QUERY_MS, () => {
-      const blocked = new Set(request.except)
-      const next = this.#entries.filter((entry) => {
-        if (!isReadable(request, entry)) blocked.add(entry.name)
-        return !blocked.has(entry.name)
+      // Later entries of a name wait behind a foreign entry.
+      const blockedNames = new Set(request.except)
+      const available = this.#entries.filter((entry) => {
+        if (!isReadable(request, entry)) blockedNames.add(entry.name)
+        return !blockedNames.has(entry.name)
       })
-      return next.slice(0, request.limit)
+      return available.slice(0, request.limit)
     })
+
     const tx: Transaction = []
-    await use(tx as never, taken)
+    await saveEntries(tx as never, taken)
+
+    // The commit writes the rows and deletes their entries in one step.
     await this.#database.query(QUERY_MS, () => {
       request.signal.throwIfAborted()
       for (const [key, { version }] of tx) this.#writeRow(key, version)

@@ -1,9 +1,19 @@
-// The guards of the cache, each with a change that removes it.
+// The cache's guards against stale reads and other failures, each with a patch that removes it. simulation.test.ts
+// checks that the simulation notices each removal, and test/patches.test.ts that each patch still applies.
+//
+// The descriptions use the terms of src/cache:
+// - A fill stores a loaded value. It needs a ticket, which an invalidation of the key revokes.
+// - An epoch is a generation of the cache or of a namespace. `clear` starts a new one.
+// - The store's history identifies its data, and changes with a restart or a failover.
+// - A local copy is an entry in the memory of a process. Numbered invalidation messages remove it.
+// - A marker notes that a strong key is being written. A lock is a marker that only one writer can have.
 import type { Patch } from './library.js'
 import type { ScenarioName } from './simulate.js'
 
 export interface Mutation {
+  /** The behaviour that the patch removes. */
   readonly guard: string
+  /** A scenario that finds a violation without the guard. */
   readonly scenario: ScenarioName
   /** Where the search for a violation begins. A seed that is known to find one keeps the test fast. */
   readonly seed: number
@@ -24,7 +34,7 @@ export const mutations: readonly Mutation[] = [
     patch: ['backend/memory-store.ts', 'this.#getLiveTicket(name) !== ticket', '!this.#getLiveTicket(name)'],
   },
   {
-    guard: 'a refused load is not shared with later reads',
+    guard: 'a load that was not stored is not shared with later reads',
     scenario: 'keys',
     seed: 2,
     patch: ['read/store-reader.ts', 'read.readNumber <= loadedAfter', 'true'],
@@ -36,7 +46,7 @@ export const mutations: readonly Mutation[] = [
     patch: ['read/store-reader.ts', 'read.readNumber <= stored.confirmedAfter', 'true'],
   },
   {
-    guard: 'a transaction holds its invalidations back',
+    guard: 'a transaction defers its invalidations until it ends',
     scenario: 'keys',
     seed: 2,
     patch: ['write/transactions.ts', 'if (scope !== undefined) return bufferChanges(scope, changes)', ''],
@@ -58,19 +68,19 @@ export const mutations: readonly Mutation[] = [
     ],
   },
   {
-    guard: 'an invalidation that fails is kept',
+    guard: 'an invalidation that fails is queued for a retry',
     scenario: 'keys',
     seed: 45,
     patch: ['backend/connection.ts', 'this.#outageQueue.add(invalidation)', '{}'],
   },
   {
-    guard: 'a process does not read while its invalidations are delayed',
+    guard: 'a process does not read from the store while its invalidations are delayed',
     scenario: 'keys',
     seed: 101,
     patch: ['backend/connection.ts', '(this.#outage !== undefined) reject(', '(false) reject('],
   },
   {
-    guard: 'the store is up only when no invalidation is delayed',
+    guard: 'an outage ends only when all delayed invalidations are delivered',
     scenario: 'retries',
     seed: 45,
     patch: ['backend/connection.ts', 'while (this.#outageQueue.size > 0) await this.#deliverQueue()', ''],
@@ -88,31 +98,31 @@ export const mutations: readonly Mutation[] = [
     patch: ['backend/watchdog.ts', '?.reject(error)', ''],
   },
   {
-    guard: 'a hit compares its tags',
+    guard: "a read checks the versions of the entry's tags",
     scenario: 'tags',
     seed: 0,
     patch: ['read/lookup.ts', 'currentTagVersion(tagName(tag)) !== entry.tagVersions[tagIndex]', 'false'],
   },
   {
-    guard: 'a tag that changed during the load refuses the value',
+    guard: 'a value is not stored if its tag was invalidated during the load',
     scenario: 'tags',
     seed: 0,
     patch: ['read/fill.ts', 'version <= counterBeforeLoad || version > counter', 'true'],
   },
   {
-    guard: 'a tag counter that was lost during the load refuses the value',
+    guard: 'a value is not stored if the tag counter was lost during the load',
     scenario: 'tags',
     seed: 28,
     patch: ['read/fill.ts', 'counter < counterBeforeLoad || !isSameCounter(counter, counterBeforeLoad)', 'false'],
   },
   {
-    guard: 'a missing tag starts at the counter',
+    guard: 'a missing tag gets its version from the tag counter',
     scenario: 'tags',
     seed: 0,
     patch: ['backend/memory-store.ts', 'text = String(versionIfMissing)', "text = '0'"],
   },
   {
-    guard: 'a missing tag that was invalidated during the load starts at the counter',
+    guard: 'a missing tag that was invalidated during the load gets the current tag counter',
     scenario: 'tags',
     seed: 0,
     patch: [
@@ -122,13 +132,13 @@ export const mutations: readonly Mutation[] = [
     ],
   },
   {
-    guard: 'a hit compares its epoch',
+    guard: "a read checks the entry's epoch",
     scenario: 'clear',
     seed: 2,
     patch: ['read/lookup.ts', 'entry?.epoch !== status.epoch', '!entry'],
   },
   {
-    guard: 'a shared load compares its epoch',
+    guard: "a read that joins a load checks the epoch of the load's result",
     scenario: 'clear',
     seed: 210,
     patch: ['read/store-reader.ts', 'confirmedEntry.epoch === status?.epoch', 'true'],
@@ -146,8 +156,8 @@ export const mutations: readonly Mutation[] = [
     patch: ['read/epoch-tracker.ts', 'nowMs - status.requestedAtMs >= STATUS_TRUST_MS', 'false'],
   },
   {
-    guard: 'the trust in an epoch counts from the request',
-    scenario: 'clear beside a pause',
+    guard: 'the time for which an epoch is trusted counts from its request, not from the response',
+    scenario: 'clear during a pause',
     seed: 286,
     patch: [
       'read/epoch-tracker.ts',
@@ -156,13 +166,13 @@ export const mutations: readonly Mutation[] = [
     ],
   },
   {
-    guard: 'an epoch from another history is deleted',
+    guard: "the store deletes the cache's epoch when its history has changed",
     scenario: 'restart',
     seed: 0,
     patch: ['backend/memory-store.ts', 'this.historyOfEpoch !== history || hasHistoryChanged', 'false'],
   },
   {
-    guard: 'a broken connection ends the trust in an epoch',
+    guard: 'an epoch is not trusted after a disconnect',
     scenario: 'restart',
     seed: 0,
     patch: ['read/epoch-tracker.ts', 'status.disconnectCount !== this.#context.connection.link.breaks', 'false'],
@@ -174,7 +184,7 @@ export const mutations: readonly Mutation[] = [
     patch: ['backend/memory-store.ts', '|| hasHistoryChanged || hasSequenceGoneBack', ''],
   },
   {
-    guard: 'a process that has invalidated keeps asking for the history',
+    guard: 'a process keeps checking for a failover after an invalidation',
     scenario: 'failover',
     seed: 0,
     patch: ['backend/failover-monitor.ts', 'this.#loop !== undefined || this.#isClosed', 'true'],
@@ -186,7 +196,7 @@ export const mutations: readonly Mutation[] = [
     patch: ['backend/memory-store.ts', 'BigInt(storedEntry.version) > BigInt(version)', 'false'],
   },
   {
-    guard: 'set revokes the ticket',
+    guard: 'set revokes the ticket of a running load',
     scenario: 'set',
     seed: 3,
     patch: [
@@ -196,7 +206,7 @@ export const mutations: readonly Mutation[] = [
     ],
   },
   {
-    guard: 'the ttl counts from before the load',
+    guard: 'the TTL counts from before the load',
     scenario: 'ttl',
     seed: 2,
     patch: [
@@ -206,19 +216,19 @@ export const mutations: readonly Mutation[] = [
     ],
   },
   {
-    guard: 'a copy ends with the ttl of its entry',
+    guard: 'a local copy expires with its entry',
     scenario: 'ttl',
     seed: 0,
     patch: ['local/local-reader.ts', 'nowMs >= copy.expiresAtMs', 'false'],
   },
   {
-    guard: 'a copy is used only shortly after a complete count of messages',
+    guard: 'a local copy is used only shortly after a check that no message is missing',
     scenario: 'eventual',
     seed: 16,
     patch: ['local/local-reader.ts', 'nowMs >= this.#context.subscriber.trustedUntilMs', 'false'],
   },
   {
-    guard: 'a copy compares its epoch',
+    guard: "a read checks the local copy's epoch",
     scenario: 'eventual',
     seed: 146,
     patch: [
@@ -228,61 +238,61 @@ export const mutations: readonly Mutation[] = [
     ],
   },
   {
-    guard: 'a copy is registered under its tags',
+    guard: 'a local copy is registered under its tags',
     scenario: 'eventual',
     seed: 6,
     patch: ['local/local-reader.ts', '...entry.tags.map(tagName)', ''],
   },
   {
-    guard: 'a message drops copies',
+    guard: 'an invalidation message drops the local copies that it names',
     scenario: 'eventual',
     seed: 6,
     patch: ['local/invalidation-subscriber.ts', 'this.#copies.invalidate(name)', '{}'],
   },
   {
-    guard: 'a gap between two messages drops all copies',
+    guard: 'a gap in the message numbers drops all local copies',
     scenario: 'messages',
     seed: 1,
     patch: ['local/invalidation-subscriber.ts', 'sequence > this.receivedSequence + 1', 'false'],
   },
   {
-    guard: 'a missing last message ends the trust in copies',
+    guard: 'local copies are not trusted while the latest message is missing',
     scenario: 'eventual',
     seed: 16,
     patch: ['local/invalidation-subscriber.ts', 'this.#pendingReport.sequence > this.receivedSequence', 'false'],
   },
   {
-    guard: 'a message number that the store has lost drops all copies',
+    guard: 'all local copies are dropped if the store loses its message counter',
     scenario: 'messages',
     seed: 4,
     patch: ['local/invalidation-subscriber.ts', 'storeLostData || isOverdue', 'isOverdue'],
   },
   {
-    guard: 'a read that an invalidation overtakes leaves no copy',
+    guard: 'a read keeps no local copy if its key was invalidated meanwhile',
     scenario: 'messages',
     seed: 12,
     patch: ['local/local-copy-index.ts', '(this.#invalidationHistory.get(name) ?? 0) > sinceGeneration', 'false'],
   },
   {
-    guard: 'a read that a gap overtakes leaves no copy',
+    guard: 'a read keeps no local copy if a message was lost meanwhile',
     scenario: 'messages',
     seed: 9,
     patch: ['local/local-copy-index.ts', 'sinceGeneration < this.#historyStartGeneration', 'false'],
   },
   {
-    guard: 'a writer drops its own copies',
+    guard: 'a writer drops its own local copies',
     scenario: 'eventual',
     seed: 2,
     patch: ['write/invalidator.ts', 'copies.invalidate(name)', ''],
   },
   {
-    guard: 'a marker deletes the entry',
+    guard: 'setting a marker deletes the entry',
     scenario: 'strong',
     seed: 0,
     patch: ['backend/memory-store.ts', 'this.#deleteTextAndTicket(name)\n    return true', 'return true'],
   },
   {
-    guard: 'a marker refuses tickets',
+    guard: 'no ticket is granted while the key has a marker',
     scenario: 'strong',
     seed: 2,
     patch: ['backend/memory-store.ts', 'this.markers.has(name)', 'false'],
@@ -294,7 +304,7 @@ export const mutations: readonly Mutation[] = [
     patch: ['backend/memory-store.ts', 'marker.lock && markerToken !== token', 'false'],
   },
   {
-    guard: 'the marker of a failed write stays',
+    guard: 'a failed write keeps its marker',
     scenario: 'strong',
     seed: 4,
     patch: ['write/transactions.ts', 'tree.hasFailed = true', ''],

@@ -12,12 +12,13 @@ import { History } from './history.js'
 import type { Library } from './library.js'
 
 const RUN_MS = 4_000
-/** How long old values can stay after the last process has moved to the new primary. */
-const FAILOVER_MS = 2_000
+/** For how long reads may be stale after the last process has moved to the new primary. */
+const STALE_AFTER_FAILOVER_MS = 2_000
 const FAULTS = ['pause', 'crash', 'eviction', 'outage'] as const
 
 interface Scenario {
   readonly options: NamespaceOptions<number, number> & { readonly ttlMs?: number }
+  /** Each write picks one of these at random, so a kind that is listed twice is twice as likely. */
   readonly writes: readonly WriteKind[]
   readonly focus?: FaultFocus
 }
@@ -29,7 +30,7 @@ export const scenarios = {
   keys: { options: {}, writes: ['invalidate', 'update', 'transaction'] },
   tags: { options: { tags }, writes: ['tag'] },
   clear: { options: {}, writes: ['clear'] },
-  'clear beside a pause': { options: {}, writes: ['clear'], focus: 'late epochs' },
+  'clear during a pause': { options: {}, writes: ['clear'], focus: 'late epochs' },
   set: { options: {}, writes: ['set'] },
   stale: { options: { tags, ttlMs: 200, staleWhileRevalidateMs: 600, staleIfErrorMs: 600 }, writes: ALL_WRITES },
   ttl: { options: { consistency: 'eventual', ttlMs: 500 }, writes: ['silent'] },
@@ -47,85 +48,99 @@ export const scenarios = {
 
 export type ScenarioName = keyof typeof scenarios
 
+/** Returns the history of the run, which lists its violations. */
 export async function simulate(library: Library, name: ScenarioName, seed: number): Promise<History> {
   const { options, writes, focus }: Scenario = scenarios[name]
   const { consistency, ttlMs = 60_000, staleIfErrorMs = 0 } = options
-  const world = new Environment(seed, focus)
-  const history = new History(world, consistency === 'strong' ? 0 : ttlMs + staleIfErrorMs)
-  const store = createFaultyStore(library, world)
-  const setting = {
+
+  const env = new Environment(seed, focus)
+  const history = new History(env, consistency === 'strong' ? 0 : ttlMs + staleIfErrorMs)
+  const store = createFaultyStore(library, env)
+  const context = {
     library,
-    env: world,
+    env,
     history,
     store,
     options,
-    queryMs: focus ? 20 : world.pick([20, 300, 1_400]),
+    queryMs: focus ? 20 : env.pick([20, 300, 1_400]),
     lockedUntilMs: new Map(),
   }
-  const faults = FAULTS.filter((fault) => world.chance(0.5) && (focus === undefined || fault === 'eviction'))
-  const endMs = world.nowMs + RUN_MS + (focus === 'failover' ? FAILOVER_MS : 0)
-  const running = new Set<{ readonly process: SimulatedProcess }>()
+
+  // Each run has a random subset of the faults. A run with a focus has at most evictions.
+  const faults = FAULTS.filter((fault) => env.chance(0.5) && (focus === undefined || fault === 'eviction'))
+  const endMs = env.nowMs + RUN_MS + (focus === 'failover' ? STALE_AFTER_FAILOVER_MS : 0)
+  const runningCalls = new Set<{ readonly process: SimulatedProcess }>()
 
   /** Starts calls at random times, without waiting for the earlier ones. */
-  async function repeat(process: SimulatedProcess, everyMs: number, call: () => Promise<void>): Promise<void> {
-    for (
-      await process.wait(world.randomMs(everyMs));
-      world.nowMs < endMs;
-      await process.wait(world.randomMs(everyMs))
-    ) {
-      const started = { process }
-      running.add(started)
-      void call().then(() => running.delete(started))
+  async function callRepeatedly(
+    process: SimulatedProcess,
+    maxPauseMs: number,
+    call: () => Promise<void>,
+  ): Promise<void> {
+    await process.wait(env.randomMs(maxPauseMs))
+    while (env.nowMs < endMs) {
+      const runningCall = { process }
+      runningCalls.add(runningCall)
+      void call().then(() => runningCalls.delete(runningCall))
+      await process.wait(env.randomMs(maxPauseMs))
     }
   }
 
   const processes = Array.from({ length: 3 }, () => {
-    const application = new Application(setting)
-    void repeat(application.process, world.pick([200, 400, 4_000]), () => application.read())
-    void repeat(application.process, focus ? 6_000 : world.pick([600, 4_000, 20_000]), () =>
-      application.write(world.pick(writes)),
+    const application = new Application(context)
+    void callRepeatedly(application.process, env.pick([200, 400, 4_000]), () => application.read())
+    void callRepeatedly(application.process, focus ? 6_000 : env.pick([600, 4_000, 20_000]), () =>
+      application.write(env.pick(writes)),
     )
     return application.process
   })
 
-  if (focus === 'restart') void restartAgainAndAgain(world, store, endMs)
-  if (focus === 'failover') void failOver(world, store, processes, history)
+  if (focus === 'restart') void restartRepeatedly(env, store, endMs)
+  if (focus === 'failover') void failOver(env, store, processes, history)
 
-  while (world.nowMs < endMs) {
-    await world.clock.advance(world.randomMs(400))
-    const [fault, process] = [world.pick(faults), world.pick(processes)]
+  while (env.nowMs < endMs) {
+    await env.clock.advance(env.randomMs(400))
+    const fault = env.pick(faults)
+    const process = env.pick(processes)
     if (fault === 'eviction') store.evict()
-    if (fault === 'pause' && world.chance(0.3)) process.pausedUntilMs = world.nowMs + world.randomMs(2_500)
-    if (fault === 'outage' && world.chance(0.4)) process.disconnectedUntilMs = world.nowMs + world.randomMs(1_500)
-    if (fault === 'crash' && world.chance(0.04)) process.hasCrashed = true
+    if (fault === 'pause' && env.chance(0.3)) process.pausedUntilMs = env.nowMs + env.randomMs(2_500)
+    if (fault === 'outage' && env.chance(0.4)) process.disconnectedUntilMs = env.nowMs + env.randomMs(1_500)
+    if (fault === 'crash' && env.chance(0.04)) process.hasCrashed = true
   }
-  await world.clock
-    .advanceUntil(() => [...running].every(({ process }) => process.hasCrashed), 120_000)
+
+  // Every call must finish, unless its process has crashed.
+  await env.clock
+    .advanceUntil(() => [...runningCalls].every(({ process }) => process.hasCrashed), 120_000)
     .catch((error) => history.violations.push(`a call never ends: ${error}`))
   return history
 }
 
-async function restartAgainAndAgain(world: Environment, store: FaultyStore, endMs: number): Promise<void> {
-  while (world.nowMs < endMs) {
-    await world.wait(world.randomMs(1_500))
+/** Each restart restores an earlier snapshot, so the store loses the invalidations since then. */
+async function restartRepeatedly(env: Environment, store: FaultyStore, endMs: number): Promise<void> {
+  while (env.nowMs < endMs) {
+    await env.wait(env.randomMs(1_500))
     const snapshot = store.fork()
-    await world.wait(world.randomMs(2_000))
+    await env.wait(env.randomMs(2_000))
     store.restartFrom(snapshot)
   }
 }
 
-/** A replica is promoted. The old primary takes writes until each process has moved. */
+/**
+ * Promotes a replica. Each process moves to it either immediately or 1.5 s later, and until then keeps writing to the
+ * old primary.
+ */
 async function failOver(
-  world: Environment,
+  env: Environment,
   store: FaultyStore,
   processes: SimulatedProcess[],
   history: History,
 ): Promise<void> {
-  await world.wait(world.randomMs(1_000))
+  await env.wait(env.randomMs(1_000))
   const promoted = store.fork()
-  history.failoverWindow = { fromMs: world.nowMs, toMs: Number.POSITIVE_INFINITY }
+  history.exemptWindow = { fromMs: env.nowMs, toMs: Number.POSITIVE_INFINITY }
+
   await Promise.all(
-    processes.map((process) => world.wait(world.pick([1, 1_500])).then(() => (process.newPrimary = promoted))),
+    processes.map((process) => env.wait(env.pick([1, 1_500])).then(() => (process.newPrimary = promoted))),
   )
-  history.failoverWindow.toMs = world.nowMs + FAILOVER_MS
+  history.exemptWindow.toMs = env.nowMs + STALE_AFTER_FAILOVER_MS
 }
