@@ -1,4 +1,5 @@
-// The interface to the libraries of test/clients/orms/ambient.ts, which join transactions through the async context.
+// The interface to the ORM libraries in test/clients/orms/ambient.ts. Their transactions are ambient: a query joins the
+// open transaction through the async context.
 import type { mikroOrmTransactions } from '../../../src/cache/adapters/mikro-orm.js'
 import type { sequelizeTransactions } from '../../../src/cache/adapters/sequelize.js'
 import type { typeormTransactions } from '../../../src/cache/adapters/typeorm.js'
@@ -27,5 +28,5 @@ export interface AmbientLibrary {
 
 export type AmbientLibraryFactories = Record<
   (typeof AMBIENT_LIBRARIES)[number],
-  (url: string, recipes: AdapterFactories) => Promise<AmbientLibrary>
+  (url: string, adapters: AdapterFactories) => Promise<AmbientLibrary>
 >

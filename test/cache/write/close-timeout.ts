@@ -1,22 +1,24 @@
-// A cache whose `close` saves until the test says that its time is up.
+// A cache whose `close` keeps saving write-behind values until the test expires its timeout. A slow machine therefore
+// cannot cut the saving short, and a test of the timeout need not wait for it.
 import { type Clock, systemClock } from '../../../src/core/clock.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { LONG_TIMEOUT_MS, openCache } from '../helpers.js'
 import type { CacheFixture } from '../patterns/fixture.js'
 
-/** For how long `close` saves. */
-const CLOSE_MS = 5_000
+/** Must equal the constant in src/cache/write/write-behind.ts, because the clock recognizes the timer by its delay. */
+const CLOSE_TIMEOUT_MS = 5_000
 
-export function openCacheWithCloseControl(world: CacheFixture) {
-  let expire: (() => void) | undefined
+export function openCacheWithCloseControl(fixture: CacheFixture) {
+  let onCloseTimeout: (() => void) | undefined
   const clock: Clock = {
     ...systemClock,
-    setTimer(delayMs, fn) {
-      if (delayMs === CLOSE_MS) expire = fn
-      return systemClock.setTimer(delayMs === CLOSE_MS ? LONG_TIMEOUT_MS : delayMs, fn)
+    setTimer(delayMs, callback) {
+      if (delayMs === CLOSE_TIMEOUT_MS) onCloseTimeout = callback
+      return systemClock.setTimer(delayMs === CLOSE_TIMEOUT_MS ? LONG_TIMEOUT_MS : delayMs, callback)
     },
   }
-  const cache = openCache({ clock, store: redisCacheStore(world.client, { prefix: world.prefix }) })
-  return { ...cache, expireCloseTimeout: async () => (await waitUntil('the timer of close', () => expire))() }
+
+  const cache = openCache({ clock, store: redisCacheStore(fixture.client, { prefix: fixture.prefix }) })
+  return { ...cache, expireCloseTimeout: async () => (await waitUntil('the timer of close', () => onCloseTimeout))() }
 }

@@ -1,4 +1,5 @@
-// `cache.transaction` around the transactions of real drivers, query builders and ORMs, with the cache in Redis.
+// Runs `cache.transaction` around the transactions of real drivers, query builders and ORMs, with the cache in Redis.
+// Also covers caching Prisma's results, and a commit whose connection breaks.
 import { randomUUID } from 'node:crypto'
 import { createRequire } from 'node:module'
 import { drizzle } from 'drizzle-orm/node-postgres'
@@ -22,43 +23,48 @@ import { Gate, LONG_TIMEOUT_MS, openCache, range } from '../helpers.js'
 const SELECT = 'select id, n from counters'
 const INCREMENT = 'update counters set n = n + 1'
 
-let database: PostgresServer
-let mysql: MysqlServer
+let postgresServer: PostgresServer
+let mysqlServer: MysqlServer
 let redisServer: RedisServer
 let redis: Redis
 beforeAll(async () => {
-  ;[database, mysql, redisServer] = await Promise.all([
+  ;[postgresServer, mysqlServer, redisServer] = await Promise.all([
     PostgresServer.start(),
     MysqlServer.start(),
     RedisServer.start(),
   ])
   redis = new Redis(redisServer.port, '127.0.0.1')
-  const pool = mysql.pool()
+
+  const pool = mysqlServer.pool()
   for (const text of ['create table counters (id int primary key, n int)', 'insert into counters values (1, 0)']) {
-    await Promise.all([database.sql(text), pool.query(text)])
+    await Promise.all([postgresServer.sql(text), pool.query(text)])
   }
   await pool.end()
 })
 afterAll(async () => {
   redis?.disconnect()
-  await Promise.all([database, mysql, redisServer].map((server) => server?.stop()))
+  await Promise.all([postgresServer, mysqlServer, redisServer].map((server) => server?.stop()))
 })
 
 interface Driver {
-  /** The row as the driver returns it. */
+  /** Returns the counter's row, in the driver's own format. */
   read(): Promise<unknown>
-  /** Changes the row in a transaction, and runs `inside` before the commit. */
-  change(inside: () => Promise<void>): Promise<unknown>
+  /** Increments the counter in a transaction, and runs `beforeCommit` inside it. */
+  increment(beforeCommit: () => Promise<void>): Promise<unknown>
   close(): Promise<unknown>
 }
 
-const newPool = () => new pg.Pool({ connectionString: database.url }).on('error', () => {})
+const createPool = () => new pg.Pool({ connectionString: postgresServer.url }).on('error', () => {})
 
-async function byHand(client: { query(text: string): Promise<unknown>; release(): void }, inside: () => Promise<void>) {
+/** For drivers that have no transaction helper. */
+async function incrementInTransaction(
+  client: { query(text: string): Promise<unknown>; release(): void },
+  beforeCommit: () => Promise<void>,
+) {
   try {
     await client.query('begin')
     await client.query(INCREMENT)
-    await inside()
+    await beforeCommit()
     await client.query('commit')
   } catch (error) {
     await client.query('rollback')
@@ -69,45 +75,45 @@ async function byHand(client: { query(text: string): Promise<unknown>; release()
 }
 
 const drivers: Record<string, () => Driver | Promise<Driver>> = {
-  pg(pool = newPool()) {
+  pg(pool = createPool()) {
     return {
       read: async () => (await pool.query(SELECT)).rows[0],
-      change: async (inside) => byHand(await pool.connect(), inside),
+      increment: async (beforeCommit) => incrementInTransaction(await pool.connect(), beforeCommit),
       close: () => pool.end(),
     }
   },
-  'postgres.js'(db = postgres(database.url)) {
+  'postgres.js'(db = postgres(postgresServer.url)) {
     return {
       read: async () => (await db.unsafe(SELECT))[0],
-      change: (inside) => db.begin((tx) => tx.unsafe(INCREMENT).then(inside)),
+      increment: (beforeCommit) => db.begin((tx) => tx.unsafe(INCREMENT).then(beforeCommit)),
       close: () => db.end(),
     }
   },
-  mysql2(pool = mysql.pool()) {
+  mysql2(pool = mysqlServer.pool()) {
     return {
       read: async () => (await pool.query<RowDataPacket[]>(SELECT))[0],
-      change: async (inside) => byHand(await pool.getConnection(), inside),
+      increment: async (beforeCommit) => incrementInTransaction(await pool.getConnection(), beforeCommit),
       close: () => pool.end(),
     }
   },
-  Drizzle(db = drizzle(newPool())) {
+  Drizzle(db = drizzle(createPool())) {
     return {
       read: async () => (await db.execute(SELECT)).rows,
-      change: (inside) => db.transaction((tx) => tx.execute(INCREMENT).then(inside)),
+      increment: (beforeCommit) => db.transaction((tx) => tx.execute(INCREMENT).then(beforeCommit)),
       close: () => db.$client.end(),
     }
   },
-  Kysely(db = new Kysely<{ counters: { n: number } }>({ dialect: new PostgresDialect({ pool: newPool() }) })) {
+  Kysely(db = new Kysely<{ counters: { n: number } }>({ dialect: new PostgresDialect({ pool: createPool() }) })) {
     return {
       read: () => db.selectFrom('counters').selectAll().execute(),
-      change: (inside) => db.transaction().execute((tx) => sql.raw(INCREMENT).execute(tx).then(inside)),
+      increment: (beforeCommit) => db.transaction().execute((tx) => sql.raw(INCREMENT).execute(tx).then(beforeCommit)),
       close: () => db.destroy(),
     }
   },
-  Knex(db = knex({ client: 'pg', connection: database.url })) {
+  Knex(db = knex({ client: 'pg', connection: postgresServer.url })) {
     return {
       read: () => db('counters').first(),
-      change: (inside) => db.transaction((tx) => tx('counters').increment('n').then(inside)),
+      increment: (beforeCommit) => db.transaction((tx) => tx('counters').increment('n').then(beforeCommit)),
       close: () => db.destroy(),
     }
   },
@@ -115,24 +121,24 @@ const drivers: Record<string, () => Driver | Promise<Driver>> = {
 
 drivers.Prisma = () => {
   const require = createRequire(new URL('../../clients/orms/', import.meta.url))
-  const adapter = new (require('@prisma/adapter-pg').PrismaPg)({ connectionString: database.url })
+  const adapter = new (require('@prisma/adapter-pg').PrismaPg)({ connectionString: postgresServer.url })
   const db = new (require('@prisma/client').PrismaClient)({
     adapter,
     transactionOptions: { maxWait: LONG_TIMEOUT_MS, timeout: LONG_TIMEOUT_MS },
   })
   return {
     read: () => db.counters.findFirst(),
-    change: (inside) => db.$transaction((tx: typeof db) => tx.$executeRawUnsafe(INCREMENT).then(inside)),
+    increment: (beforeCommit) => db.$transaction((tx: typeof db) => tx.$executeRawUnsafe(INCREMENT).then(beforeCommit)),
     close: () => db.$disconnect(),
   }
 }
 
 drivers['Prisma 8'] = async () => {
-  const db = (await import(new URL('prisma8.ts', LATEST_FOLDER).href)).connect({ url: database.url })
-  const increment = db.raw.sql([INCREMENT]).affectedCount().build()
+  const db = (await import(new URL('prisma8.ts', LATEST_FOLDER).href)).connect({ url: postgresServer.url })
+  const incrementQuery = db.raw.sql([INCREMENT]).affectedCount().build()
   return {
     read: async () => await db.query(db.raw.sql([SELECT]).returnsRow({ n: 'pg/int4@1' }).build()),
-    change: (inside) => db.transaction((tx: typeof db) => tx.execute(increment).then(inside)),
+    increment: (beforeCommit) => db.transaction((tx: typeof db) => tx.execute(incrementQuery).then(beforeCommit)),
     close: () => db.close(),
   }
 }
@@ -146,14 +152,16 @@ function setUp(consistency: 'read-after-write' | 'strong', load: () => Promise<u
 it.each([
   ['Prisma 6', 'orms', '@prisma/client'],
   ['Prisma 7', 'prisma7', './node_modules/.prisma/postgresql'],
-])('results of %s with computed fields are cached, also with a Decimal', async (_, folder, client) => {
+])('results of %s with a computed Decimal field are cached', async (_, folder, clientModule) => {
   const require = createRequire(new URL(`../../clients/${folder}/`, import.meta.url))
-  const { Prisma, PrismaClient } = require(client)
-  const adapter = new (require('@prisma/adapter-pg').PrismaPg)({ connectionString: database.url })
+  const { Prisma, PrismaClient } = require(clientModule)
+  const adapter = new (require('@prisma/adapter-pg').PrismaPg)({ connectionString: postgresServer.url })
   const price = { needs: { id: true }, compute: ({ id }: { id: string }) => new Prisma.Decimal(id) }
   const db = new PrismaClient({ adapter }).$extends({ result: { notes: { price } } })
   onTestFinished(() => db.$disconnect())
-  await database.sql("create table if not exists notes as select '1.5' as id")
+  await postgresServer.sql("create table if not exists notes as select '1.5' as id")
+
+  // The Decimal appears in a result, in a copy of a result, as the only selected field, and in a raw query.
   const load = async () => [
     ...(await db.notes.findMany()),
     { ...(await db.notes.findFirst()) },
@@ -165,13 +173,16 @@ it.each([
   }
   const cache = openCache({ types })
   const notes = cache.namespace('notes', { load, loadTimeoutMs: LONG_TIMEOUT_MS })
+
   await notes.get(1)
+
   const computed = { price: new Prisma.Decimal('1.5') }
   expect(await notes.get(1)).toEqual([{ id: '1.5', ...computed }, { id: '1.5', ...computed }, computed, computed])
-  expect([notes.stats.hits, cache.events]).toEqual([1, []])
+  expect(notes.stats.hits).toBe(1)
+  expect(cache.events).toEqual([])
 })
 
-const levels = ['read-after-write', 'strong'] as const
+const CONSISTENCY_LEVELS = ['read-after-write', 'strong'] as const
 
 describe.each(Object.entries(drivers))('with %s', (_, connect) => {
   let driver: Driver
@@ -180,36 +191,42 @@ describe.each(Object.entries(drivers))('with %s', (_, connect) => {
   }, 600_000)
   afterAll(() => driver.close())
 
-  it.each(levels)('%s: reads during an open transaction leave no old row in the cache', async (consistency) => {
+  it.each(CONSISTENCY_LEVELS)('%s: reads before the commit leave no stale row in the cache', async (consistency) => {
     const { cache, counters } = setUp(consistency, driver.read)
-    const before = await counters.get(1)
-    const gate = new Gate()
-    const changing = cache.transaction(() => driver.change(() => counters.invalidate(1).then(gate.wait)))
-    await gate.reached
-    for (const _ of range(3)) expect(await counters.get(1)).toEqual(before)
-    gate.open()
-    await changing
+    const initial = await counters.get(1)
+
+    // The transaction updates and invalidates the row, and then waits before its commit.
+    const commitGate = new Gate()
+    const transaction = cache.transaction(() => driver.increment(() => counters.invalidate(1).then(commitGate.wait)))
+    await commitGate.reached
+    for (const _ of range(3)) expect(await counters.get(1)).toEqual(initial)
+
+    commitGate.open()
+    await transaction
     expect(await counters.get(1)).toEqual(await driver.read())
-    expect(await counters.get(1)).not.toEqual(before)
+    expect(await counters.get(1)).not.toEqual(initial)
   })
 
   it('after a rollback the caller gets its own error, and the cache has the unchanged row', async () => {
     const { cache, counters } = setUp('read-after-write', driver.read)
-    const before = await driver.read()
+    const initial = await driver.read()
     const error = new Error('changed my mind')
-    const inside = () => counters.get(1, () => 'uncommitted').then(() => Promise.reject(error))
-    await expect(cache.transaction(() => driver.change(inside))).rejects.toBe(error)
-    expect(await counters.get(1)).toEqual(before)
+    const readThenFail = () => counters.get(1, () => 'uncommitted').then(() => Promise.reject(error))
+
+    await expect(cache.transaction(() => driver.increment(readThenFail))).rejects.toBe(error)
+
+    expect(await counters.get(1)).toEqual(initial)
   })
 })
 
-it.each(levels)('%s: the connection is cut during a COMMIT that lands later', async (consistency) => {
-  const proxy = await tcpProxy({ port: database.port })
-  const admin = new pg.Client(database.url)
+it.each(CONSISTENCY_LEVELS)('%s: reads see a COMMIT that succeeds after its connection broke', async (consistency) => {
+  const proxy = await tcpProxy({ port: postgresServer.port })
+  const admin = new pg.Client(postgresServer.url)
   const writer = new pg.Client({ host: proxy.host, port: proxy.port, user: 'postgres' }).on('error', () => {})
   onTestFinished(() => admin.end().then(() => proxy.close()))
   await Promise.all([admin.connect(), writer.connect()])
-  // The trigger runs during COMMIT, and waits for a lock that the test holds.
+
+  // The deferred trigger runs during COMMIT, and waits for a lock that the test holds.
   await admin.query(`
     drop function if exists hold cascade;
     create function hold() returns trigger language plpgsql as 'begin perform pg_advisory_xact_lock(1); return null; end';
@@ -217,15 +234,22 @@ it.each(levels)('%s: the connection is cut during a COMMIT that lands later', as
     select pg_advisory_lock(1)`)
   const read = async (): Promise<number> => (await admin.query(SELECT)).rows[0].n
   const { clock, counters } = setUp(consistency, read)
-  const before = await read()
+  const initial = await read()
 
+  // The connection breaks while the COMMIT waits. The update rejects, and a read still gets the previous value.
   const writing = counters.update(1, () => writer.query(`begin; ${INCREMENT}; commit`))
-  await waitUntil('the commit', async () => (await admin.query('select from pg_locks where not granted')).rowCount)
+  await waitUntil(
+    'the commit to wait',
+    async () => (await admin.query('select from pg_locks where not granted')).rowCount,
+  )
   proxy.cut()
   await expect(writing).rejects.toThrow()
-  expect(await counters.get(1)).toBe(before)
+  expect(await counters.get(1)).toBe(initial)
+
+  // Postgres then completes the commit. A strong read must see it immediately, and other reads after 10 s, when the
+  // cache repeats the invalidation of the failed write.
   await admin.query('select pg_advisory_unlock(1)')
-  await waitUntil('the commit to land', async () => (await read()) > before)
+  await waitUntil('the commit to complete', async () => (await read()) > initial)
   if (consistency !== 'strong') await clock.advance(10_000)
-  expect(await counters.get(1)).toBe(before + 1)
+  expect(await counters.get(1)).toBe(initial + 1)
 })

@@ -1,4 +1,5 @@
-// The journal belongs to one cache, and trouble with one key holds up neither other keys nor the application.
+// How write-behind saves and deletes values on Postgres. Each cache saves only its own journal entries, and a key that
+// is locked, hangs or is rejected blocks neither other keys nor the application.
 import type { Pool, PoolClient } from 'pg'
 import postgresJs from 'postgres'
 import { expect, it, onTestFinished } from 'vitest'
@@ -16,11 +17,13 @@ import { openCache, range } from '../helpers.js'
 import { type CacheFixture, NO_EXPIRY, useServers } from '../patterns/fixture.js'
 import { openCacheWithCloseControl } from './close-timeout.js'
 
-const newWorld = useServers()
-const AT_CLOSE = 3_600_000
+const createFixture = useServers()
+/** An `everyMs` so long that only `close` saves. */
+const ONLY_AT_CLOSE = 3_600_000
+const LOCK_NOT_AVAILABLE = '55P03'
 
 type Entries = readonly (readonly [number, number])[]
-type Options = Partial<PostgresJournalOptions<number, number, PoolClient>>
+type JournalOptions = Partial<PostgresJournalOptions<number, number, PoolClient>>
 
 async function upsert(tx: PoolClient, entries: Entries) {
   for (const entry of entries) {
@@ -28,7 +31,8 @@ async function upsert(tx: PoolClient, entries: Entries) {
   }
 }
 
-function itemsOf(cache: Pick<ReturnType<typeof createCache>, 'namespace'>, pool: Pool, options: Options = {}) {
+/** Opens a write-behind namespace for the `items` table. By default it saves every 20 ms. */
+function openItems(cache: Pick<ReturnType<typeof createCache>, 'namespace'>, pool: Pool, options: JournalOptions = {}) {
   const writeBehind = postgresJournal(pool, {
     everyMs: 20,
     save: upsert,
@@ -40,6 +44,7 @@ function itemsOf(cache: Pick<ReturnType<typeof createCache>, 'namespace'>, pool:
   return cache.namespace('items', { ...NO_EXPIRY, load, writeBehind })
 }
 
+/** The row stays locked until the returned connection commits, or the test ends. */
 async function lockRow({ pool }: CacheFixture, id: number): Promise<PoolClient> {
   const connection = await pool.connect()
   onTestFinished(() => connection.release(true))
@@ -48,159 +53,210 @@ async function lockRow({ pool }: CacheFixture, id: number): Promise<PoolClient> 
 }
 
 it.each(['prefix', 'schema', 'owner'])(
-  'two caches that differ in their %s keep their entries apart',
+  "two caches that differ in their %s do not read, delete or save each other's journal entries",
   async (difference) => {
     captureWarnings()
-    const world = await newWorld()
-    await world.pool.query('create schema other; create table other.items (like items including all)')
+    const fixture = await createFixture()
+    await fixture.pool.query('create schema other; create table other.items (like items including all)')
     const otherPool =
-      difference === 'schema' ? createPgPool(world.url, { options: '-c search_path=other' }) : world.pool
-    onTestFinished(() => (otherPool === world.pool ? undefined : otherPool.end()))
-    const store = (prefix: string) =>
-      difference === 'prefix' ? { store: redisCacheStore(world.client, { prefix }) } : {}
-    const [ours, theirs] = [openCache(store("it's")), openCache(store('theirs'))]
-    const savedByThem: unknown[] = []
-    const save = async (_: unknown, entries: Entries) => savedByThem.push(...entries)
-    const their = itemsOf(theirs, otherPool, { save, coalesce: true, ...(difference === 'owner' && { owner: 'b' }) })
-    const our = itemsOf(ours, world.pool, { everyMs: AT_CLOSE })
-    await Promise.all([our.set(1, 7), our.set(2, 7), our.set(3, 7)])
-    expect(await their.get(1)).not.toBe(7)
-    await their.delete(3)
-    await their.set(2, 8)
-    await theirs.close()
-    await ours.close()
-    expect([savedByThem, await world.count('items where n = 7')]).toEqual([[[2, 8]], 3])
+      difference === 'schema' ? createPgPool(fixture.url, { options: '-c search_path=other' }) : fixture.pool
+    onTestFinished(() => (otherPool === fixture.pool ? undefined : otherPool.end()))
+
+    const cacheOptions = (prefix: string) =>
+      difference === 'prefix' ? { store: redisCacheStore(fixture.client, { prefix }) } : {}
+    const cache = openCache(cacheOptions("it's")) // the quote must be escaped in SQL
+    const otherCache = openCache(cacheOptions('theirs'))
+    const savedByOtherCache: unknown[] = []
+    const save = async (_: unknown, entries: Entries) => savedByOtherCache.push(...entries)
+    const otherItems = openItems(otherCache, otherPool, {
+      save,
+      coalesce: true,
+      ...(difference === 'owner' && { owner: 'b' }),
+    })
+    const items = openItems(cache, fixture.pool, { everyMs: ONLY_AT_CLOSE })
+    await Promise.all([items.set(1, 7), items.set(2, 7), items.set(3, 7)])
+
+    // The other cache reads, deletes and overwrites one of these keys each.
+    expect(await otherItems.get(1)).not.toBe(7)
+    await otherItems.delete(3)
+    await otherItems.set(2, 8)
+    await otherCache.close()
+    await cache.close()
+
+    expect(await fixture.count('items where n = 7')).toBe(3)
+    expect(savedByOtherCache).toEqual([[2, 8]])
   },
 )
 
-it('an entry of version 0.2, which has no owner, is read and saved', async () => {
-  const world = await newWorld()
-  const cache = world.openCache()
-  const items = itemsOf(cache, world.pool, { everyMs: AT_CLOSE })
+it('a journal entry of Holdfast 0.2, which has no owner, is read and saved', async () => {
+  const fixture = await createFixture()
+  const cache = fixture.openCache()
+  const items = openItems(cache, fixture.pool, { everyMs: ONLY_AT_CLOSE })
   await items.set(1, 7)
-  await world.pool.query('update holdfast_journal set entry = format($$[%s,%s]$$, entry::json -> 0, entry::json -> 1)')
+  // Reduces the entry to its key and value.
+  await fixture.pool.query(
+    'update holdfast_journal set entry = format($$[%s,%s]$$, entry::json -> 0, entry::json -> 1)',
+  )
+
   expect(await items.get(1)).toBe(7)
+
   await cache.close()
-  expect(await world.load(1)).toBe(7)
+  expect(await fixture.load(1)).toBe(7)
 })
 
-it('entries of another prefix are reported at the start, and those of another owner when they are old', async () => {
-  const [world, printed] = [await newWorld(), captureWarnings()]
-  await itemsOf(openCache(), world.pool, { everyMs: AT_CLOSE }).set(1, 7)
-  const openWith = (options: Options) => {
-    const cache = openCache({ store: redisCacheStore(world.client), clock: { ...systemClock } })
-    itemsOf(cache, world.pool, options)
+it('unsaved entries of another prefix cause a warning at startup, and those of another owner once old', async () => {
+  const fixture = await createFixture()
+  const warnings = captureWarnings()
+  // A cache in memory has no prefix, so the owner of its entry is "@public".
+  await openItems(openCache(), fixture.pool, { everyMs: ONLY_AT_CLOSE }).set(1, 7)
+  const openRedisCache = (options: JournalOptions) => {
+    // Repeated warnings are suppressed per clock, so each cache gets its own.
+    const cache = openCache({ store: redisCacheStore(fixture.client), clock: { ...systemClock } })
+    openItems(cache, fixture.pool, options)
     return cache
   }
-  await openWith({ owner: 'other' }).close()
-  expect(printed).toEqual([])
-  const next = openWith({ everyMs: AT_CLOSE })
-  const warning = expect.stringMatching(/^HOLDFAST_JOURNAL_STRANDED: .*"items".*owner: "@public"/)
-  expect(await waitUntil('the warning', () => printed[0])).toEqual(warning)
-  await next.close()
-  await world.pool.query("update holdfast_journal set entry = regexp_replace(entry, ',[0-9]{13},', ',1000,')")
-  await openWith({ owner: 'other' }).close()
-  expect(printed).toEqual([warning, warning])
-  await openWith({ owner: '@public' }).close()
-  expect(await world.load(1)).toBe(7)
+
+  await openRedisCache({ owner: 'other' }).close()
+  expect(warnings).toEqual([])
+
+  const cacheWithOtherPrefix = openRedisCache({ everyMs: ONLY_AT_CLOSE })
+  const strandedWarning = expect.stringMatching(/^HOLDFAST_JOURNAL_STRANDED: .*"items".*owner: "@public"/)
+  expect(await waitUntil('the warning', () => warnings[0])).toEqual(strandedWarning)
+  await cacheWithOtherPrefix.close()
+
+  // Backdates the entry's timestamp.
+  await fixture.pool.query("update holdfast_journal set entry = regexp_replace(entry, ',[0-9]{13},', ',1000,')")
+  await openRedisCache({ owner: 'other' }).close()
+  expect(warnings).toEqual([strandedWarning, strandedWarning])
+
+  // A cache with the owner that the warning names saves the entry.
+  await openRedisCache({ owner: '@public' }).close()
+  expect(await fixture.load(1)).toBe(7)
 })
 
-it('each retry of a locked row waits longer for it, and a batch waits only briefly', async () => {
-  const world = await newWorld()
-  const timeouts: string[] = []
-  const items = itemsOf(world.openCache(), world.pool, {
+it('the lock timeout grows to 3 s for the retries of one locked row, but stays at 50 ms for a batch', async () => {
+  const fixture = await createFixture()
+  /** The batch size and the lock timeout of each call of `save`, as in '2: 50ms'. */
+  const attempts: string[] = []
+  const items = openItems(fixture.openCache(), fixture.pool, {
     async save(tx, entries) {
-      timeouts.push(`${entries.length}: ${(await tx.query('show lock_timeout')).rows[0].lock_timeout}`)
-      if (!timeouts.includes('1: 3s')) throw Object.assign(new Error('locked'), { code: '55P03' })
+      attempts.push(`${entries.length}: ${(await tx.query('show lock_timeout')).rows[0].lock_timeout}`)
+      if (!attempts.includes('1: 3s')) throw Object.assign(new Error('locked'), { code: LOCK_NOT_AVAILABLE })
       if (entries.length > 0) await upsert(tx, entries)
     },
   })
+
   await Promise.all([items.set(1, 1), items.set(2, 1)])
-  await waitUntil('both values', async () => (await world.count('items where n = 1')) === 2)
-  expect(timeouts).toEqual(expect.arrayContaining(['2: 50ms', '1: 50ms', '1: 3s']))
-  expect(timeouts.filter((one) => one.startsWith('2') && one !== '2: 50ms')).toEqual([])
+  await waitUntil('both values to be saved', async () => (await fixture.count('items where n = 1')) === 2)
+
+  expect(attempts).toEqual(expect.arrayContaining(['2: 50ms', '1: 50ms', '1: 3s']))
+  expect(attempts.filter((attempt) => attempt.startsWith('2') && attempt !== '2: 50ms')).toEqual([])
 })
 
-it('after the Redis client has quit, close saves and resolves, unless an invalidation of the application is lost', async () => {
-  const world = await newWorld()
-  const [first, second] = [world.openCache(), createCache({ store: redisCacheStore(world.client), onEvent() {} })]
-  await itemsOf(first, world.pool, { everyMs: AT_CLOSE }).set(1, 1)
-  const items = itemsOf(second, world.pool, { everyMs: AT_CLOSE, owner: 'second' })
-  await world.client.quit()
-  await first.close()
-  expect([await world.load(1), first.eventTypes().at(-1)]).toEqual([1, 'invalidations-lost'])
-  await items.set(2, 1)
-  await expect(second.close()).rejects.toThrow('undelivered')
+it('after the Redis client has quit, close still saves, and rejects only if a set could not invalidate', async () => {
+  const fixture = await createFixture()
+  const firstCache = fixture.openCache()
+  const secondCache = createCache({ store: redisCacheStore(fixture.client), onEvent() {} })
+  await openItems(firstCache, fixture.pool, { everyMs: ONLY_AT_CLOSE }).set(1, 1)
+  const secondItems = openItems(secondCache, fixture.pool, { everyMs: ONLY_AT_CLOSE, owner: 'second' })
+  await fixture.client.quit()
+
+  // The first cache loses only the precautionary invalidation that follows a save.
+  await firstCache.close()
+  expect(await fixture.load(1)).toBe(1)
+  expect(firstCache.eventTypes().at(-1)).toBe('invalidations-lost')
+
+  // The second cache loses the invalidation of the application's own write.
+  await secondItems.set(2, 1)
+  await expect(secondCache.close()).rejects.toThrow('undelivered')
 })
 
-it('a locked row holds up its own key only, is printed, and is saved after its lock', async () => {
-  const [world, printed] = [await newWorld(), captureWarnings()]
+it('a locked row blocks only its own key, causes a warning, and is saved once it is unlocked', async () => {
+  const fixture = await createFixture()
+  const warnings = captureWarnings()
   const cache = createCache()
   onTestFinished(() => cache.close())
-  const [items, lock] = [itemsOf(cache, world.pool), await lockRow(world, 5)]
+  const items = openItems(cache, fixture.pool)
+  const lockHolder = await lockRow(fixture, 5)
+
   await Promise.all(range(10).map((id) => items.set(id, 1)))
-  await waitUntil('the other keys', async () => (await world.count('items where n = 1')) === 9)
-  expect(await waitUntil('the warning', () => printed[0])).toMatch(
+  await waitUntil('the other keys to be saved', async () => (await fixture.count('items where n = 1')) === 9)
+  expect(await waitUntil('the warning', () => warnings[0])).toMatch(
     /^HOLDFAST_SAVE_FAILED: .*key 5 of "items".*lock timeout/,
   )
-  await lock.query('commit')
-  await waitUntil('the locked key', () => world.load(5))
+
+  await lockHolder.query('commit')
+  await waitUntil('the unlocked key to be saved', () => fixture.load(5))
 })
 
-it('close saves a row whose lock ends in time, and ends and reports behind a lock that lasts', async () => {
-  const world = await newWorld()
-  const cache = openCacheWithCloseControl(world)
-  const items = itemsOf(cache, world.pool, { everyMs: AT_CLOSE })
-  const [brief] = [await lockRow(world, 1), await lockRow(world, 2)]
+it('close saves a row that is unlocked in time, and reports save-failed for a row that stays locked', async () => {
+  const fixture = await createFixture()
+  const cache = openCacheWithCloseControl(fixture)
+  const items = openItems(cache, fixture.pool, { everyMs: ONLY_AT_CLOSE })
+  const briefLockHolder = await lockRow(fixture, 1)
+  await lockRow(fixture, 2)
   await Promise.all(range(4).map((id) => items.set(id, 1)))
+
+  // Once key 3 is saved, close has run into both locks. Only row 1 is unlocked before close times out.
   const closing = cache.close()
-  await waitUntil('the key behind the locked rows', () => world.load(3))
-  await brief.query('commit')
-  await waitUntil('the row whose lock has ended', () => world.load(1))
+  await waitUntil('key 3 to be saved', () => fixture.load(3))
+  await briefLockHolder.query('commit')
+  await waitUntil('the unlocked key to be saved', () => fixture.load(1))
   await cache.expireCloseTimeout()
   await closing
-  expect([await world.load(1), await world.count('holdfast_journal')]).toEqual([1, 1])
+
+  expect(await fixture.load(1)).toBe(1)
+  expect(await fixture.count('holdfast_journal')).toBe(1)
   expect(cache.events).toContainEqual(expect.objectContaining({ type: 'save-failed', key: 2 }))
 })
 
-it('in a lock conflict with a statement of the application, save yields', async () => {
-  const world = await newWorld()
-  let statement: Promise<unknown> | undefined
-  const items = itemsOf(world.openCache(), world.pool, {
+// `save` locks row 2. The application's statement then locks row 1 and waits for row 2, before `save` needs row 1.
+it("if save and the application wait for each other's rows, save gives up before Postgres finds a deadlock", async () => {
+  const fixture = await createFixture()
+  let applicationStatement: Promise<unknown> | undefined
+  const items = openItems(fixture.openCache(), fixture.pool, {
     async save(tx, entries) {
       for (const entry of entries) {
         await upsert(tx, [entry])
-        if (statement !== undefined) continue
-        statement = world.pool.query("set deadlock_timeout = '3s'; update items set n = n")
-        await waitUntil('the statement waits', () => world.count('pg_locks where not granted'))
+        if (applicationStatement !== undefined) continue
+        // The longer deadlock_timeout keeps this statement's own deadlock check out of the short wait of `save`.
+        applicationStatement = fixture.pool.query("set deadlock_timeout = '3s'; update items set n = n")
+        await waitUntil('the statement to wait', () => fixture.count('pg_locks where not granted'))
       }
     },
   })
+
   await Promise.all([items.set(2, 1), items.set(1, 1)])
-  await waitUntil('both values', async () => (await world.count('items where n = 1')) === 2)
-  await expect(statement).resolves.toBeDefined()
-  expect(await world.count('pg_stat_database where datname = current_database() and deadlocks > 0')).toBe(0)
+  await waitUntil('both values to be saved', async () => (await fixture.count('items where n = 1')) === 2)
+
+  await expect(applicationStatement).resolves.toBeDefined()
+  expect(await fixture.count('pg_stat_database where datname = current_database() and deadlocks > 0')).toBe(0)
 })
 
 it.each(['pg', 'postgres.js'])(
-  'with %s, a hung save holds up its own key only, and cannot write later',
-  async (kind) => {
-    const world = await newWorld()
-    const [clock, saveTimeoutMs] = [createSkippingClock(), 20_000]
-    const cache = openCache({ clock, store: redisCacheStore(world.client, { prefix: world.prefix }) })
-    const [gate, sql] = [new Gate(), postgresJs(world.url)]
+  'with %s, a hung save blocks only its own key, and cannot write after its timeout',
+  async (driver) => {
+    const fixture = await createFixture()
+    const clock = createSkippingClock()
+    const saveTimeoutMs = 20_000
+    const cache = openCache({ clock, store: redisCacheStore(fixture.client, { prefix: fixture.prefix }) })
+    const staleWriteGate = new Gate()
+    const sql = postgresJs(fixture.url)
     onTestFinished(() => sql.end({ timeout: 1 }))
-    const lateWrites: Promise<unknown>[] = []
-    let hangs = 0
-    const writeBehind = postgresJournal((kind === 'pg' ? world.pool : sql) as Pool, {
+
+    const staleWrites: Promise<unknown>[] = []
+    let attemptsWithKey13 = 0
+    const writeBehind = postgresJournal((driver === 'pg' ? fixture.pool : sql) as Pool, {
       everyMs: 20,
       saveTimeoutMs,
       async save(tx, entries: Entries) {
-        const run = async (text: string) => (kind === 'pg' ? tx.query(text) : (tx as never as typeof sql).unsafe(text))
-        if (entries.some(([id]) => id === 13) && ++hangs <= 2) {
-          lateWrites.push(
-            gate.wait().then(() =>
-              run('update items set n = 99').then(
+        const query = async (text: string) =>
+          driver === 'pg' ? tx.query(text) : (tx as never as typeof sql).unsafe(text)
+        // Key 13 hangs twice: in its batch, and then alone. Each hung call writes to its `tx` when the gate opens.
+        if (entries.some(([id]) => id === 13) && ++attemptsWithKey13 <= 2) {
+          staleWrites.push(
+            staleWriteGate.wait().then(() =>
+              query('update items set n = 99').then(
                 () => 'written',
                 () => 'refused',
               ),
@@ -209,129 +265,162 @@ it.each(['pg', 'postgres.js'])(
           clock.skip(saveTimeoutMs)
           await new Promise(() => {})
         }
-        for (const [id, n] of entries) await run(`update items set n = ${n} where id = ${id}`)
+        for (const [id, n] of entries) await query(`update items set n = ${n} where id = ${id}`)
       },
     })
     const items = cache.namespace('items', { writeBehind })
+
     await Promise.all(range(16).map((id) => items.set(id, 1)))
-    await waitUntil('the other keys', async () => (await world.count('items where n = 1')) >= 15)
+    await waitUntil('the other keys to be saved', async () => (await fixture.count('items where n = 1')) >= 15)
     expect(cache.events).toMatchObject([{ key: 13, cause: { message: expect.stringContaining('saveTimeoutMs') } }])
-    gate.open()
-    expect(await Promise.all(lateWrites)).toEqual(['refused', 'refused'])
+
+    staleWriteGate.open()
+    expect(await Promise.all(staleWrites)).toEqual(['refused', 'refused'])
     await cache.close()
   },
 )
 
-it('close ends while save hangs, reports it, and leaves the value in the journal', async () => {
-  const world = await newWorld()
-  const [cache, gate] = [openCacheWithCloseControl(world), new Gate()]
-  await itemsOf(cache, world.pool, { saveTimeoutMs: AT_CLOSE, save: gate.wait }).set(1, 1)
-  await gate.reached
+it('if save hangs, close times out, reports save-failed, and leaves the value in the journal', async () => {
+  const fixture = await createFixture()
+  const cache = openCacheWithCloseControl(fixture)
+  const saveGate = new Gate()
+  await openItems(cache, fixture.pool, { saveTimeoutMs: 3_600_000, save: saveGate.wait }).set(1, 1)
+  await saveGate.reached
+
   await Promise.all([cache.close(), cache.expireCloseTimeout()])
+
   expect(cache.events[0]).toMatchObject({ type: 'save-failed', cause: { message: expect.stringContaining('close()') } })
-  expect(await world.count('holdfast_journal')).toBe(1)
+  expect(await fixture.count('holdfast_journal')).toBe(1)
 })
 
-it('delete wins over earlier values, also one that is being saved, and a later set wins over delete', async () => {
-  const world = await newWorld()
-  const [gate, cache] = [new Gate(), world.openCache()]
-  onTestFinished(() => gate.open())
-  const saving = itemsOf(world.openCache(), world.pool, { save: (tx, all) => gate.wait().then(() => upsert(tx, all)) })
-  const items = itemsOf(cache, world.pool, { everyMs: AT_CLOSE })
-  await saving.set(100, 1)
-  await gate.reached
+it('delete overrides earlier values, even one that is being saved, and a later set overrides delete', async () => {
+  const fixture = await createFixture()
+  const saveGate = new Gate()
+  const cache = fixture.openCache()
+  onTestFinished(() => saveGate.open())
+  const otherProcessItems = openItems(fixture.openCache(), fixture.pool, {
+    save: (tx, entries) => saveGate.wait().then(() => upsert(tx, entries)),
+  })
+  const items = openItems(cache, fixture.pool, { everyMs: ONLY_AT_CLOSE })
+
+  // The other process stops in the middle of saving key 100, so the delete has to wait for the journal's lock.
+  await otherProcessItems.set(100, 1)
+  await saveGate.reached
   const writes = Promise.all([items.set(2, 1), items.set(3, 1), items.delete([100, 2, 3]), items.set(3, 2)])
-  await waitUntil('delete waits', () => world.count("pg_locks where locktype = 'advisory' and not granted"))
-  gate.open()
+  await waitUntil('the delete to wait', () => fixture.count("pg_locks where locktype = 'advisory' and not granted"))
+  saveGate.open()
   await writes
-  expect(await saving.getMany([100, 2, 3])).toEqual([undefined, undefined, 2])
+  expect(await otherProcessItems.getMany([100, 2, 3])).toEqual([undefined, undefined, 2])
+
   await cache.close()
-  expect([await world.load(100), await world.load(2), await world.load(3)]).toEqual([undefined, undefined, 2])
+  expect(await fixture.load(100)).toBeUndefined()
+  expect(await fixture.load(2)).toBeUndefined()
+  expect(await fixture.load(3)).toBe(2)
 })
 
-it('deletes that wait for a running batch leave the pool to the application', async () => {
-  const world = await newWorld()
-  const gate = new Gate()
-  const items = itemsOf(world.openCache(), world.pool, { save: gate.wait, saveTimeoutMs: 60_000 })
+it('many deletes that wait for a running save use only one connection of the pool', async () => {
+  const fixture = await createFixture()
+  const saveGate = new Gate()
+  const items = openItems(fixture.openCache(), fixture.pool, { save: saveGate.wait, saveTimeoutMs: 60_000 })
   await items.set(100, 1)
-  await gate.reached
+  await saveGate.reached
+
   const deletes = Promise.all(range(30).map((id) => items.delete(id)))
-  const waiting = () => world.count("pg_locks where locktype = 'advisory' and not granted")
-  await waitUntil('a delete waits', waiting)
-  expect(await waiting()).toBe(1)
-  gate.open()
+  const countWaitingConnections = () => fixture.count("pg_locks where locktype = 'advisory' and not granted")
+  await waitUntil('a delete to wait', countWaitingConnections)
+  expect(await countWaitingConnections()).toBe(1)
+
+  saveGate.open()
   await deletes
 })
 
-it('a delete behind a row lock lets other keys be saved, and a failed delete keeps the unsaved value', async () => {
-  const world = await newWorld()
-  const [items, lock] = [itemsOf(world.openCache(), world.pool, { saveTimeoutMs: 60_000 }), await lockRow(world, 1)]
-  await items.set(1, 5)
-  const failing = itemsOf(world.openCache(), world.pool, { delete: () => Promise.reject(new Error('refused')) })
-  await expect(failing.delete(1)).rejects.toThrow('refused')
+it('a failed delete keeps the unsaved value, and a delete of a locked row lets other keys be saved', async () => {
+  const fixture = await createFixture()
+  const items = openItems(fixture.openCache(), fixture.pool, { saveTimeoutMs: 60_000 })
+  const lockHolder = await lockRow(fixture, 1)
+  await items.set(1, 5) // stays in the journal, because its row is locked
+
+  const itemsWithFailingDelete = openItems(fixture.openCache(), fixture.pool, {
+    delete: () => Promise.reject(new Error('refused')),
+  })
+  await expect(itemsWithFailingDelete.delete(1)).rejects.toThrow('refused')
   expect(await items.get(1)).toBe(5)
+
   const deleting = items.delete(1)
   await items.set(2, 1)
-  await waitUntil('the other key', () => world.load(2))
-  await lock.query('commit')
+  await waitUntil('key 2 to be saved', () => fixture.load(2))
+
+  await lockHolder.query('commit')
   await deleting
   expect(await items.get(1)).toBeUndefined()
 })
 
 it('a delete of no keys does not call the delete function', async () => {
-  const world = await newWorld()
-  const items = itemsOf(world.openCache(), world.pool, { delete: () => Promise.reject(new Error('called')) })
+  const fixture = await createFixture()
+  const items = openItems(fixture.openCache(), fixture.pool, { delete: () => Promise.reject(new Error('called')) })
+
   await expect(items.delete([])).resolves.toBeUndefined()
 })
 
 it('a delete that hangs rejects after saveTimeoutMs', async () => {
-  const [world, clock, gate] = [await newWorld(), new VirtualClock(), new Gate()]
-  const options = { everyMs: AT_CLOSE, saveTimeoutMs: 60_000, delete: gate.wait }
-  const deleting = itemsOf(openCache({ clock }), world.pool, options)
+  const fixture = await createFixture()
+  const clock = new VirtualClock()
+  const deleteGate = new Gate()
+  const options = { everyMs: ONLY_AT_CLOSE, saveTimeoutMs: 60_000, delete: deleteGate.wait }
+
+  const deleting = openItems(openCache({ clock }), fixture.pool, options)
     .delete(1)
     .catch((error) => error)
-  await gate.reached
+  await deleteGate.reached
   await clock.advance(60_000)
-  gate.open()
+  deleteGate.open()
+
   expect(await deleting).toMatchObject({ code: 'STORE_ERROR', message: expect.stringContaining('60000 ms') })
 })
 
-it('delete names what it needs', async () => {
-  const world = await newWorld()
-  const writeBehind = postgresJournal(world.pool, { save: upsert })
+it('delete rejects, and names the missing option, without a delete function or without writeBehind', async () => {
+  const fixture = await createFixture()
+  const writeBehind = postgresJournal(fixture.pool, { save: upsert })
+
   await expect(openCache().namespace('a', { writeBehind }).delete(1)).rejects.toThrow(
     'pass delete(tx, keys) to postgresJournal',
   )
   await expect(openCache().namespace('a').delete(1)).rejects.toThrow('needs writeBehind')
 })
 
-it('invalidate keeps an unsaved value, and after the save a deleted row is not found', async () => {
-  const world = await newWorld()
-  const cache = world.openCache()
-  const save: Options['save'] = async (tx, all) => {
-    for (const entry of all) await tx.query('update items set n = $2 where id = $1', [...entry])
+it('invalidate keeps an unsaved value, and a row that was deleted with SQL is missing only after the save', async () => {
+  const fixture = await createFixture()
+  const writerCache = fixture.openCache()
+  // Unlike `upsert`, this does not bring a deleted row back.
+  const save: JournalOptions['save'] = async (tx, entries) => {
+    for (const entry of entries) await tx.query('update items set n = $2 where id = $1', [...entry])
   }
-  const [writer, reader] = [cache, world.openCache()].map((one) =>
-    itemsOf(one, world.pool, { save, everyMs: AT_CLOSE }),
-  )
-  await Promise.all([writer?.set(1, 1), writer?.set(2, 1)])
-  await world.pool.query('delete from items where id = 1')
-  await writer?.invalidate([1, 2])
-  expect(await reader?.getMany([1, 2])).toEqual([1, 1])
-  await cache.close()
-  expect(await reader?.getMany([1, 2])).toEqual([undefined, 1])
+  const readerCache = fixture.openCache()
+  const writer = openItems(writerCache, fixture.pool, { save, everyMs: ONLY_AT_CLOSE })
+  const reader = openItems(readerCache, fixture.pool, { save, everyMs: ONLY_AT_CLOSE })
+  await Promise.all([writer.set(1, 1), writer.set(2, 1)])
+
+  await fixture.pool.query('delete from items where id = 1')
+  await writer.invalidate([1, 2])
+  expect(await reader.getMany([1, 2])).toEqual([1, 1])
+
+  await writerCache.close()
+  expect(await reader.getMany([1, 2])).toEqual([undefined, 1])
 })
 
 it.each([[[1]], [[1, 2]]])(
-  'of the refused keys %j, one that is deleted from the journal leaves the cache',
+  'if the database rejects the keys %j, deleting key 1 from the journal also removes its value from the cache',
   async (ids) => {
-    const world = await newWorld()
-    const cache = world.openCache()
-    const items = itemsOf(cache, world.pool)
+    const fixture = await createFixture()
+    const cache = fixture.openCache()
+    const items = openItems(cache, fixture.pool)
+    // A check constraint of the table rejects negative values.
     for (const id of ids) await items.set(id, -id)
-    await waitUntil('the refusal', () => cache.events[0])
+    await waitUntil('the save to fail', () => cache.events[0])
     expect(await items.get(1)).toBe(-1)
-    await world.pool.query("delete from holdfast_journal where entry like '%-1%'")
-    await waitUntil('the row', async () => (await items.get(1)) === 0)
+
+    await fixture.pool.query("delete from holdfast_journal where entry like '%-1%'")
+
+    await waitUntil("the cache to return the row's value", async () => (await items.get(1)) === 0)
   },
 )

@@ -1,5 +1,6 @@
-// The transactions that docs/guides/cache-transactions.md says to wrap in `cache.transaction`, and the events
-// in which a TypeORM subscriber may invalidate, on Postgres.
+// The cache cannot see some ORM transactions, so it invalidates before their commit and a stale row can stay cached.
+// These tests confirm the advice of docs/guides/cache-transactions.md on Postgres: which transactions to wrap in
+// `cache.transaction`, and in which events a TypeORM subscriber may invalidate.
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import * as adapters from '../../../src/cache/index.js'
 import type { AmbientTransactions } from '../../../src/cache/types.js'
@@ -8,12 +9,16 @@ import { loadAmbientLibraries } from '../../stores/shared/sql/opened-orm.js'
 import { Gate, LONG_TIMEOUT_MS, openCache } from '../helpers.js'
 import type { AmbientLibrary } from './ambient-library.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 beforeAll(() =>
-  bench.server.sql(`
+  fixture.server.sql(`
     create table counters (id int primary key, n int);
     insert into counters select id, 0 from generate_series(1, 100) id`),
 )
+
+/** The counter's value before and after the change. */
+const STALE = 0
+const FRESH = 1
 
 let lastId = 0
 
@@ -21,11 +26,16 @@ let lastId = 0
 type Change = (id: number, invalidate: () => Promise<unknown>) => Promise<unknown>
 
 /** Returns the cached counter after `change`. Another request reads it between the invalidation and the commit. */
-async function cachedAfter(change: Change, isWrapped: boolean, ambientTransactions?: AmbientTransactions) {
+async function readAfterChange(
+  change: Change,
+  wrapping: 'wrapped' | 'unwrapped',
+  ambientTransactions?: AmbientTransactions,
+) {
   const id = ++lastId
   const cache = openCache(ambientTransactions ? { ambientTransactions } : {})
-  const load = async () => (await bench.server.sql('select n from counters where id = $1', [id]))[0]?.n
+  const load = async () => (await fixture.server.sql('select n from counters where id = $1', [id]))[0]?.n
   const counters = cache.namespace('counters', { load, loadTimeoutMs: LONG_TIMEOUT_MS, ttlMs: 600_000 })
+
   const gate = new Gate()
   const otherRequest = gate.wait().then(() => counters.get(id))
   const run = () =>
@@ -34,24 +44,25 @@ async function cachedAfter(change: Change, isWrapped: boolean, ambientTransactio
       gate.open()
       await otherRequest
     })
-  await (isWrapped ? cache.transaction(run) : run())
+  await (wrapping === 'wrapped' ? cache.transaction(run) : run())
+
   return counters.get(id)
 }
 
-describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s', (name) => {
+describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s', (libraryName) => {
   let library: AmbientLibrary
   beforeAll(async () => {
-    library = await (await loadAmbientLibraries())[name](bench.server.url, adapters)
+    library = await (await loadAmbientLibraries())[libraryName](fixture.server.url, adapters)
   })
   afterAll(() => library?.close())
 
-  /** A subscriber invalidates in `event`, while `save` runs inside `around`. */
+  /** Calls TypeORM's `save` through `runSave`, with a subscriber that invalidates in `event`. */
   const saveWithSubscriber =
-    (event: string, around = (save: () => Promise<unknown>) => save()): Change =>
+    (event: string, runSave = (save: () => Promise<unknown>) => save()): Change =>
     async (id, invalidate) => {
       const { subscribers } = Object(library.tx()).dataSource
       subscribers.push({ [event]: invalidate })
-      await around(() => Object(library.tx()).save('counters', { id, n: 1 })).finally(() => subscribers.pop())
+      await runSave(() => Object(library.tx()).save('counters', { id, n: 1 })).finally(() => subscribers.pop())
     }
 
   const changes: Record<string, Change> = {
@@ -64,33 +75,38 @@ describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s
   }
 
   it.each(Object.entries(changes))(
-    "outside @Transactional(), TypeORM's %s leaves the old row cached, unless it is wrapped",
+    "outside @Transactional(), TypeORM's %s leaves a stale row cached, unless it is wrapped in cache.transaction",
     async (_, change) => {
-      expect(await cachedAfter(change, false, library.ambientTransactions)).toBe(0)
-      expect(await cachedAfter(change, true, library.ambientTransactions)).toBe(1)
+      expect(await readAfterChange(change, 'unwrapped', library.ambientTransactions)).toBe(STALE)
+      expect(await readAfterChange(change, 'wrapped', library.ambientTransactions)).toBe(FRESH)
     },
   )
 
   it.each([
-    ['beforeTransactionStart', 'old'],
-    ['afterTransactionStart', 'old'],
-    ['beforeUpdate', 'new'],
-    ['afterUpdate', 'new'],
-    ['beforeTransactionCommit', name === 'typeorm-transactional' ? 'old' : 'new'],
-    ['afterTransactionCommit', 'new'],
-  ])('under @Transactional(), an invalidation in %s leaves the %s row cached', async (event, row) => {
+    ['beforeTransactionStart', 'stale'],
+    ['afterTransactionStart', 'stale'],
+    ['beforeUpdate', 'fresh'],
+    ['afterUpdate', 'fresh'],
+    ['beforeTransactionCommit', libraryName === 'typeorm-transactional' ? 'stale' : 'fresh'],
+    ['afterTransactionCommit', 'fresh'],
+  ])('under @Transactional(), an invalidation in %s leaves a %s row cached', async (event, freshness) => {
     const change = saveWithSubscriber(event, library.transactional)
-    expect(await cachedAfter(change, false, library.ambientTransactions)).toBe(row === 'old' ? 0 : 1)
+
+    expect(await readAfterChange(change, 'unwrapped', library.ambientTransactions)).toBe(
+      freshness === 'stale' ? STALE : FRESH,
+    )
   })
 })
 
 it.each(['nestjs-cls with Prisma', 'nestjs-cls with Drizzle'] as const)(
-  '%s leaves the old row cached, unless its transaction is wrapped',
-  async (name) => {
-    const { transactional, query, close } = await (await loadAmbientLibraries())[name](bench.server.url)
+  '%s leaves a stale row cached, unless its transaction is wrapped in cache.transaction',
+  async (libraryName) => {
+    const { transactional, query, close } = await (await loadAmbientLibraries())[libraryName](fixture.server.url)
     onTestFinished(async () => void (await close()))
     const change: Change = (id, invalidate) =>
       transactional(() => query(`update counters set n = 1 where id = ${id}`).then(invalidate))
-    expect([await cachedAfter(change, false), await cachedAfter(change, true)]).toEqual([0, 1])
+
+    expect(await readAfterChange(change, 'unwrapped')).toBe(STALE)
+    expect(await readAfterChange(change, 'wrapped')).toBe(FRESH)
   },
 )
