@@ -127,6 +127,8 @@ it('a read of a foreign value that no process saves rejects with the cause, and 
   const error = await waitUntil('the error', readStoreError)
 
   expect(error.message).toMatch(/1 of "items" was written with shapeVersion 1/)
+  // Nothing was cached, so the next read fails in the same way.
+  expect((await waitUntil('the second error', readStoreError)).message).toBe(error.message)
   expect(await writer.items.get(1)).toEqual({ n: 7 })
 })
 
