@@ -1,72 +1,86 @@
-// Schedules on machines with wrong clocks, and schedules that a deploy changes.
+// Schedules on machines with wrong clocks, and schedules that a deploy changes, in virtual time. If a machine's clock
+// is far from the store's, its schedules follow the store's clock.
 import { beforeEach, expect, it } from 'vitest'
 import type { Schedule } from '../../../src/index.js'
 import { captureWarnings } from '../../core/capture-warnings.js'
 import { Cluster, MIDNIGHT } from '../cluster.js'
 
-const [MINUTE, HOUR, DAY] = [60_000, 3_600_000, 86_400_000]
+const MINUTE = 60_000
+const HOUR = 3_600_000
+const DAY = 86_400_000
+
 let cluster: Cluster
-let minutes: number[]
+/** The scheduled time of each run, in minutes after midnight. */
+let runMinutes: number[]
 beforeEach(() => {
   cluster = new Cluster()
-  minutes = []
+  runMinutes = []
 })
 
-const advanceTo = (minute: number) => cluster.advance(minute * MINUTE - cluster.time.nowMs)
-const tellsTime = () => {
+const advanceToMinute = (minute: number) => cluster.advance(minute * MINUTE - cluster.time.nowMs)
+/** The memory store does not report its time by default. */
+const giveStoreCorrectClock = () => {
   cluster.store = { ...cluster.store, timeMs: async () => MIDNIGHT + cluster.time.nowMs }
 }
-const dailyAt = (minute: number): Schedule => ({
+const dailyAtMinute = (minute: number): Schedule => ({
   nextRun: (after) => new Date((Math.floor((+after - minute * MINUTE) / DAY) + 1) * DAY + minute * MINUTE),
 })
 
-function worker(when: Schedule, node = cluster.start()) {
-  node.leases.schedule('report', when, (run) => minutes.push((+run.scheduledFor - MIDNIGHT) / MINUTE))
+function startWorker(when: Schedule, node = cluster.start()) {
+  node.leases.schedule('report', when, (run) => runMinutes.push((+run.scheduledFor - MIDNIGHT) / MINUTE))
   return node
 }
 
 it.each([30 * MINUTE, 2 * HOUR, -30 * MINUTE, -2 * HOUR])(
-  'a machine that is %i ms ahead warns, and each time runs once: beside it, on it alone, and after it',
+  'a machine that is %i ms ahead warns, and each run starts once as it joins, works alone and leaves',
   async (aheadMs) => {
-    tellsTime()
-    const printed = captureWarnings()
-    const correct = worker(MINUTE)
-    await advanceTo(1.5)
-    const wrong = worker(MINUTE, cluster.start({ aheadMs, onEvent: undefined }))
-    await advanceTo(3.5)
-    await cluster.advanceUntilSettled(correct.leases.close())
-    await advanceTo(5.5)
-    await cluster.advanceUntilSettled(wrong.leases.close())
-    worker(MINUTE)
-    await advanceTo(7.5)
-    expect(minutes).toEqual([1, 2, 3, 4, 5, 6, 7])
-    expect(printed[0]).toMatch(
+    giveStoreCorrectClock()
+    const warnings = captureWarnings()
+    const correctWorker = startWorker(MINUTE)
+    await advanceToMinute(1.5)
+
+    // It has no listener, so it prints warnings, and the cluster's events come only from the correct machines.
+    const skewedWorker = startWorker(MINUTE, cluster.start({ aheadMs, onEvent: undefined }))
+    await advanceToMinute(3.5)
+    await cluster.advanceUntilSettled(correctWorker.leases.close())
+    await advanceToMinute(5.5)
+    await cluster.advanceUntilSettled(skewedWorker.leases.close())
+    startWorker(MINUTE)
+    await advanceToMinute(7.5)
+
+    expect(runMinutes).toEqual([1, 2, 3, 4, 5, 6, 7])
+    expect(warnings[0]).toMatch(
       aheadMs > 0 ? /CLOCK_SKEW: .* ahead of the store's/ : /CLOCK_SKEW: .* behind the store's/,
     )
     expect(cluster.events('clock-skew')).toEqual([])
   },
 )
 
-it.each([2 * HOUR, -2 * HOUR])('a clock that is stepped by %i ms between two runs changes no run', async (stepMs) => {
-  tellsTime()
-  const { process } = worker(MINUTE)
-  await advanceTo(1.5)
+it.each([2 * HOUR, -2 * HOUR])("no run changes if the machine's clock jumps by %i ms between runs", async (stepMs) => {
+  giveStoreCorrectClock()
+  const { process } = startWorker(MINUTE)
+  await advanceToMinute(1.5)
+
   process.stepWall(stepMs)
-  await advanceTo(4.5)
-  expect(minutes).toEqual([1, 2, 3, 4])
+  await advanceToMinute(4.5)
+
+  expect(runMinutes).toEqual([1, 2, 3, 4])
 })
 
 it.each([2 * HOUR, -2 * HOUR])(
   "after the store's clock is corrected by %i ms, the next run is on time",
   async (stepMs) => {
-    let offMs = -stepMs
-    cluster.store = { ...cluster.store, timeMs: async () => MIDNIGHT + cluster.time.nowMs + offMs }
-    const startsMs: number[] = []
-    cluster.start().leases.schedule('report', dailyAt(180), () => startsMs.push(cluster.time.nowMs))
-    await advanceTo(stepMs > 0 ? 10 : 59.9)
-    offMs = 0
-    await advanceTo(360)
-    expect(startsMs).toEqual([expect.closeTo(180 * MINUTE, -3)])
+    let storeAheadMs = -stepMs
+    cluster.store = { ...cluster.store, timeMs: async () => MIDNIGHT + cluster.time.nowMs + storeAheadMs }
+    const startTimesMs: number[] = []
+    cluster.start().leases.schedule('report', dailyAtMinute(180), () => startTimesMs.push(cluster.time.nowMs))
+
+    // A store that is two hours ahead would make the run due at minute 60, so it is corrected just before that.
+    await advanceToMinute(stepMs > 0 ? 10 : 59.9)
+    storeAheadMs = 0
+    await advanceToMinute(360)
+
+    expect(startTimesMs).toEqual([expect.closeTo(180 * MINUTE, -3)]) // within 500 ms
   },
 )
 
@@ -75,73 +89,89 @@ it.each([
   ['hang', 0, () => new Promise<number>(() => {})],
   ['hang', 2 * HOUR, () => new Promise<number>(() => {})],
 ])(
-  "runs are on time if later readings of the store's clock %s, on a machine %i ms ahead",
-  async (_, aheadMs, later) => {
-    let readings = 0
+  "runs are on time if all but the first read of the store's clock %s, on a machine %i ms ahead",
+  async (_, aheadMs, faultyRead) => {
+    let readCount = 0
     cluster.store = {
       ...cluster.store,
-      timeMs: async () => (readings++ === 0 ? MIDNIGHT + cluster.time.nowMs : later()),
+      timeMs: async () => (readCount++ === 0 ? MIDNIGHT + cluster.time.nowMs : faultyRead()),
     }
-    worker(MINUTE, cluster.start({ aheadMs }))
-    await advanceTo(3.03)
-    expect([minutes, cluster.events('work-failed')]).toEqual([[1, 2, 3], []])
+
+    startWorker(MINUTE, cluster.start({ aheadMs }))
+    await advanceToMinute(3.03) // a machine with a wrong clock waits up to a second for a new reading
+
+    expect(runMinutes).toEqual([1, 2, 3])
+    expect(cluster.events('work-failed')).toEqual([])
   },
 )
 
-it('on a store without a time of day, a job that waits for a record from the future says so', async () => {
-  const ahead = worker(MINUTE, cluster.start({ aheadMs: 30 * MINUTE }))
-  await advanceTo(1.5)
-  await cluster.advanceUntilSettled(ahead.leases.close())
-  worker(MINUTE)
-  await advanceTo(1.6)
+it('if the store does not report its time, a progress record from the future causes a clock-skew event', async () => {
+  const skewedWorker = startWorker(MINUTE, cluster.start({ aheadMs: 30 * MINUTE }))
+  await advanceToMinute(1.5)
+  await cluster.advanceUntilSettled(skewedWorker.leases.close())
+
+  startWorker(MINUTE)
+  await advanceToMinute(1.6)
+
+  // At minute 1.5, the new worker reads that the run of minute 31 has started.
   expect(cluster.events('clock-skew')[0]).toMatchObject({ key: 'report', skewMs: expect.closeTo(-29.5 * MINUTE, -3) })
 })
 
-/** The old process is up until `untilMinute`, and the new one from minute 50. */
-async function deploy(before: Schedule, after: Schedule, untilMinute = 20) {
-  const old = worker(before)
-  await advanceTo(untilMinute)
-  await cluster.advanceUntilSettled(old.leases.close())
-  await advanceTo(50)
-  const next = worker(after)
-  await advanceTo(60)
-  return next
+/** The old process is up until `oldUntilMinute`, and the new one from minute 50. Returns the new one at minute 60. */
+async function deployWithDowntime(oldSchedule: Schedule, newSchedule: Schedule, oldUntilMinute = 20) {
+  const oldWorker = startWorker(oldSchedule)
+  await advanceToMinute(oldUntilMinute)
+  await cluster.advanceUntilSettled(oldWorker.leases.close())
+
+  await advanceToMinute(50)
+  const newWorker = startWorker(newSchedule)
+  await advanceToMinute(60)
+  return newWorker
 }
 
 it.each([
-  ['moved to a time that has passed', 10, 30, [10]],
-  ['unchanged, and its time was missed', 30, 30, [30]],
-])('a daily job that is %s has the right runs', async (_, before, after, expected) => {
-  await deploy(dailyAt(before), dailyAt(after))
-  expect([minutes, cluster.events('run-skipped')]).toEqual([expected, []])
+  ['that a deploy moves to a time that has passed does not run again', 10, 30, [10]],
+  ['that is unchanged starts the run that it missed during a deploy', 30, 30, [30]],
+])('a daily job %s', async (_, oldMinute, newMinute, expectedMinutes) => {
+  await deployWithDowntime(dailyAtMinute(oldMinute), dailyAtMinute(newMinute))
+
+  expect(runMinutes).toEqual(expectedMinutes)
+  expect(cluster.events('run-skipped')).toEqual([])
 })
 
-it('a job that is changed from daily to more often makes up for none of the new times', async () => {
-  await deploy(dailyAt(15), 15 * MINUTE)
-  await advanceTo(61)
-  expect([minutes, cluster.events('run-skipped')]).toEqual([[15, 60], []])
+it("a daily job that a deploy makes more frequent does not backfill the new schedule's earlier runs", async () => {
+  await deployWithDowntime(dailyAtMinute(15), 15 * MINUTE)
+  await advanceToMinute(61)
+
+  expect(runMinutes).toEqual([15, 60])
+  expect(cluster.events('run-skipped')).toEqual([])
 })
 
-it('the first time of a changed job is made up for if it passes during downtime', async () => {
-  const next = await deploy(dailyAt(10), dailyAt(70))
-  await cluster.advanceUntilSettled(next.leases.close())
-  await advanceTo(80)
-  worker(dailyAt(70))
-  await advanceTo(81)
-  expect(minutes).toEqual([10, 70])
+it('the first run of a changed schedule is backfilled if it is missed during a later downtime', async () => {
+  const newWorker = await deployWithDowntime(dailyAtMinute(10), dailyAtMinute(70))
+
+  await cluster.advanceUntilSettled(newWorker.leases.close())
+  await advanceToMinute(80)
+  startWorker(dailyAtMinute(70))
+  await advanceToMinute(81)
+
+  expect(runMinutes).toEqual([10, 70])
 })
 
-it('a time that only the earlier schedule had, and missed, is reported', async () => {
-  await deploy(dailyAt(30), dailyAt(40))
-  expect(minutes).toEqual([])
+it('a missed run that only the old schedule had is reported as skipped', async () => {
+  await deployWithDowntime(dailyAtMinute(30), dailyAtMinute(40))
+
+  expect(runMinutes).toEqual([])
   expect(cluster.events('run-skipped')).toMatchObject([{ scheduledFor: new Date(MIDNIGHT + 30 * MINUTE) }])
 })
 
-it('a record of an earlier version, which has no next time, is made up for', async () => {
+it('a missed run is backfilled if an earlier version of Holdfast stored the progress without a next time', async () => {
   const meta = { last: MIDNIGHT }
   await cluster.store.acquire({ key: 'report#last', claim: 'old', holder: 'old', ttlMs: 3_650 * DAY, meta })
-  await advanceTo(50)
-  worker(dailyAt(30))
-  await advanceTo(51)
-  expect(minutes).toEqual([30])
+  await advanceToMinute(50)
+
+  startWorker(dailyAtMinute(30))
+  await advanceToMinute(51)
+
+  expect(runMinutes).toEqual([30])
 })

@@ -1,84 +1,106 @@
-// The warnings about the whole list of a set: its invalid rows, and an empty list. In virtual time.
+// The warnings about a schedule set's list as a whole: a summary of its invalid rows, and an empty list. Time is
+// virtual.
 import { expect, it } from 'vitest'
 import { captureWarnings } from '../../../core/capture-warnings.js'
 import { MINUTE, SECOND } from '../../health/observed-cluster.js'
 import { HOURLY_AT_10, TenantCluster } from './tenant-cluster.js'
 
 const NO_LISTENER = { onEvent: undefined }
+const INVALID_CRON = 'at noon'
 const range = (count: number): number[] => Array.from({ length: count }, (_, id) => id)
 
-function printedWith(code: string): () => string[] {
-  const printed = captureWarnings()
-  return () => printed.filter((line) => line.startsWith(`HOLDFAST_${code}:`))
+/** Captures all warnings, and returns a function that lists those with the code `HOLDFAST_<code>` so far. */
+function watchWarnings(code: string): () => string[] {
+  const allWarnings = captureWarnings()
+  return () => allWarnings.filter((line) => line.startsWith(`HOLDFAST_${code}:`))
 }
 
-it('one warning has the count and the first 100 invalid ids, and another follows only for further ids', async () => {
-  const [world, printed] = [new TenantCluster(), printedWith('LIST_BROKEN')]
-  world.upsertEntries('at noon', ...range(120))
-  world.startWorker({}, NO_LISTENER)
-  await world.advance(3 * MINUTE)
-  const ids = range(100).map((id) => `"${id}"`)
-  expect(printed()).toEqual([expect.stringContaining(`120 entries do not run: ${ids.join(', ')} and 20 more. `)])
+it('one warning counts the invalid rows and names the first 100, and only new ids cause another', async () => {
+  const cluster = new TenantCluster()
+  const warnings = watchWarnings('LIST_BROKEN')
+  cluster.upsertEntries(INVALID_CRON, ...range(120))
 
-  const warningsAfter = async (edit: () => void): Promise<string[]> => {
-    const { length } = printed()
+  cluster.startWorker({}, NO_LISTENER)
+  await cluster.advance(3 * MINUTE)
+  const quotedIds = range(100).map((id) => `"${id}"`)
+  expect(warnings()).toEqual([expect.stringContaining(`120 entries do not run: ${quotedIds.join(', ')} and 20 more. `)])
+
+  const newWarningsAfter = async (edit: () => void): Promise<string[]> => {
+    const countBefore = warnings().length
     edit()
-    await world.advance(2 * MINUTE)
-    return printed().slice(length)
+    await cluster.advance(2 * MINUTE)
+    return warnings().slice(countBefore)
   }
-  expect(await warningsAfter(() => world.rows.reverse())).toEqual([])
-  expect(await warningsAfter(() => world.upsertEntries('at noon', 'new'))).toEqual([
+  expect(await newWarningsAfter(() => cluster.rows.reverse())).toEqual([])
+  expect(await newWarningsAfter(() => cluster.upsertEntries(INVALID_CRON, 'new'))).toEqual([
     expect.stringContaining('121 entries'),
   ])
-  expect(await warningsAfter(() => world.upsertEntries(HOURLY_AT_10, ...range(100)))).toEqual([
+
+  // Fixing the first 100 rows reveals ids that no warning has named yet. Fixing one more reveals none.
+  expect(await newWarningsAfter(() => cluster.upsertEntries(HOURLY_AT_10, ...range(100)))).toEqual([
     expect.stringMatching(/21 ent.*"new"/),
   ])
-  expect(await warningsAfter(() => world.upsertEntries(HOURLY_AT_10, 100))).toEqual([])
+  expect(await newWarningsAfter(() => cluster.upsertEntries(HOURLY_AT_10, 100))).toEqual([])
 })
 
 it.each([
   [false, 0],
   [true, 1],
 ])(
-  'with a listener and keepWarnings %s, %i warnings sum up the invalid rows, and no event',
-  async (keepWarnings, count) => {
-    const [world, printed] = [new TenantCluster(), printedWith('LIST_BROKEN')]
-    world.upsertEntries('at noon', 1)
-    world.startWorker({}, { keepWarnings })
-    await world.advance(MINUTE)
-    expect(printed()).toHaveLength(count)
-    expect(world.warningEvents).toMatchObject([{ type: 'schedule-misconfigured', key: 'sync:1' }])
+  'with a listener and keepWarnings %s, the summary of invalid rows is printed %i times, and emits no event',
+  async (keepWarnings, warningCount) => {
+    const cluster = new TenantCluster()
+    const warnings = watchWarnings('LIST_BROKEN')
+    cluster.upsertEntries(INVALID_CRON, 1)
+
+    cluster.startWorker({}, { keepWarnings })
+    await cluster.advance(MINUTE)
+
+    expect(warnings()).toHaveLength(warningCount)
+    // The only event is about the row itself.
+    expect(cluster.warningEvents).toMatchObject([{ type: 'schedule-misconfigured', key: 'sync:1' }])
   },
 )
 
 it('each time that a list becomes empty, one warning says when the records will be deleted', async () => {
-  const [world, printed] = [new TenantCluster(), printedWith('LIST_EMPTY')]
-  const { refresh } = world.startWorker({}, NO_LISTENER)
-  await world.advance(3 * MINUTE)
-  expect(printed()).toEqual([])
-  for (const count of [1, 2]) {
-    world.upsertEntries(HOURLY_AT_10, 1)
-    await world.advance(MINUTE)
-    world.rows = []
-    await world.advanceUntilSettled(refresh())
-    expect(printed()).toEqual(Array(count).fill(expect.stringMatching(/"sync" is empty, .* deleted in about 30 s/)))
-    await world.advance(29 * SECOND)
-    expect(await world.readScheduleDetails(1)).toBeDefined()
-    await world.advance(16 * SECOND)
-    expect(await world.readScheduleDetails(1)).toBeUndefined()
-    await world.advance(3 * MINUTE)
-    expect(printed()).toHaveLength(count)
+  const cluster = new TenantCluster()
+  const warnings = watchWarnings('LIST_EMPTY')
+
+  // An empty list is normal in a new application.
+  const { refresh } = cluster.startWorker({}, NO_LISTENER)
+  await cluster.advance(3 * MINUTE)
+  expect(warnings()).toEqual([])
+
+  for (const round of [1, 2]) {
+    cluster.upsertEntries(HOURLY_AT_10, 1)
+    await cluster.advance(MINUTE)
+    cluster.rows = []
+    await cluster.advanceUntilSettled(refresh())
+    expect(warnings()).toEqual(Array(round).fill(expect.stringMatching(/"sync" is empty, .* deleted in about 30 s/)))
+
+    // As announced, the records exist after 29 seconds, and are gone after 45.
+    await cluster.advance(29 * SECOND)
+    expect(await cluster.readScheduleDetails(1)).toBeDefined()
+    await cluster.advance(16 * SECOND)
+    expect(await cluster.readScheduleDetails(1)).toBeUndefined()
+
+    await cluster.advance(3 * MINUTE)
+    expect(warnings()).toHaveLength(round)
   }
 })
 
-it('a process whose list is empty from its start warns once if the store has records, even with a listener', async () => {
-  const [world, printed] = [new TenantCluster(), printedWith('LIST_EMPTY')]
-  world.upsertEntries(HOURLY_AT_10, 1, 2)
-  const old = world.startWorker()
-  await world.advance(MINUTE)
-  await world.advanceUntilSettled(old.leases.close())
-  world.rows = []
-  world.startWorker()
-  await world.advance(5 * MINUTE)
-  expect([printed().length, world.warningEvents]).toEqual([1, []])
+it('a process that starts with an empty list warns once if the store has records, even with a listener', async () => {
+  const cluster = new TenantCluster()
+  const warnings = watchWarnings('LIST_EMPTY')
+  cluster.upsertEntries(HOURLY_AT_10, 1, 2)
+  const oldWorker = cluster.startWorker()
+  await cluster.advance(MINUTE)
+  await cluster.advanceUntilSettled(oldWorker.leases.close())
+
+  cluster.rows = []
+  cluster.startWorker()
+  await cluster.advance(5 * MINUTE)
+
+  expect(warnings()).toHaveLength(1)
+  expect(cluster.warningEvents).toEqual([])
 })

@@ -1,70 +1,91 @@
-// How often a set searches for left-over records, on a store whose listing takes virtual time.
+// A schedule set periodically searches the store for the records of entries that are no longer listed. A search can be
+// expensive, so an idle set searches less often if its searches are slow. Time is virtual.
 import { beforeEach, expect, it } from 'vitest'
 import { MINUTE, SECOND } from '../../health/observed-cluster.js'
 import { TenantCluster } from './tenant-cluster.js'
 
+/** Never due in these tests, which start on 1 January. */
 const IN_JUNE = '0 0 1 6 *'
-let world: TenantCluster
+
+let cluster: TenantCluster
 beforeEach(() => {
-  world = new TenantCluster()
-  world.upsertEntries(IN_JUNE, 1)
+  cluster = new TenantCluster()
+  cluster.upsertEntries(IN_JUNE, 1)
 })
 
-/** Starts a worker whose searches take these times, of which the last repeats. Collects the minutes between them. */
-function pausesOfWorker(...durationsMs: number[]): number[] {
-  const { network, process } = world.startWorker()
-  const { list } = network
-  const pauses: number[] = []
-  let endedMs: number | undefined
+/**
+ * Starts a worker whose searches take these durations, of which the last repeats. Returns an array that collects the
+ * minutes from the end of each search to the start of the next.
+ */
+function startWorkerWithSearchDurations(...durationsMs: number[]): number[] {
+  const { network, process } = cluster.startWorker()
+  const { list: originalList } = network
+  const gapMinutes: number[] = []
+  let searchEndedAtMs: number | undefined
+
   network.list = async function* (...args) {
-    if (endedMs !== undefined) pauses.push(Math.round((world.time.nowMs - endedMs) / MINUTE))
-    await process.wait(durationsMs[pauses.length] ?? durationsMs.at(-1) ?? 0)
-    yield* list(...args)
-    endedMs = world.time.nowMs
+    if (searchEndedAtMs !== undefined) gapMinutes.push(Math.round((cluster.time.nowMs - searchEndedAtMs) / MINUTE))
+    await process.wait(durationsMs[gapMinutes.length] ?? durationsMs.at(-1) ?? 0)
+    yield* originalList(...args)
+    searchEndedAtMs = cluster.time.nowMs
   }
-  return pauses
+  return gapMinutes
 }
 
+// A gap is 1,000 times the faster of the last two searches, but between 2 and 60 minutes. The first is always 2.
 it.each([
-  { durationsMs: [10], minutes: [2, 2, 2] },
-  { durationsMs: [600], minutes: [2, 10, 10] },
-  { durationsMs: [5_000], minutes: [2, 60] },
-  { durationsMs: [5_000, 10], minutes: [2, 2, 2] },
-  { durationsMs: [10, 5_000, 10], minutes: [2, 2, 2] },
-])('an idle set whose searches take $durationsMs ms pauses for $minutes minutes', async ({ durationsMs, minutes }) => {
-  const pauses = pausesOfWorker(...durationsMs)
-  await world.advanceUntil(() => pauses.length === minutes.length, 100 * MINUTE)
-  expect(pauses).toEqual(minutes)
+  { durationsMs: [10], expectedGaps: [2, 2, 2] },
+  { durationsMs: [600], expectedGaps: [2, 10, 10] },
+  { durationsMs: [5_000], expectedGaps: [2, 60] },
+  { durationsMs: [5_000, 10], expectedGaps: [2, 2, 2] },
+  { durationsMs: [10, 5_000, 10], expectedGaps: [2, 2, 2] },
+])(
+  'an idle set whose searches take $durationsMs ms waits $expectedGaps minutes between them',
+  async ({ durationsMs, expectedGaps }) => {
+    const gapMinutes = startWorkerWithSearchDurations(...durationsMs)
+
+    await cluster.advanceUntil(() => gapMinutes.length === expectedGaps.length, 100 * MINUTE)
+
+    expect(gapMinutes).toEqual(expectedGaps)
+  },
+)
+
+it('despite slow searches, an entry that only the old release lists is deleted soon after a deploy', async () => {
+  const oldWorker = cluster.startWorker({ list: () => [...cluster.rows, { id: 2, cron: IN_JUNE }] })
+  await cluster.advance(SECOND)
+
+  // The old worker keeps objecting to the deletion of entry 2, so the new one keeps searching at the shortest interval.
+  const gapMinutes = startWorkerWithSearchDurations(5_000)
+  await cluster.advanceTo(8 * MINUTE)
+  expect(gapMinutes).toEqual([2, 2, 2])
+
+  await cluster.advanceUntilSettled(oldWorker.leases.close())
+  await cluster.advance(3 * MINUTE)
+  expect(await cluster.listKeys()).toEqual(['sync:1#last'])
 })
 
-it('despite slow searches, the records of an entry that only the old release lists go soon after a deploy', async () => {
-  const old = world.startWorker({ list: () => [...world.rows, { id: 2, cron: IN_JUNE }] })
-  await world.advance(SECOND)
-  const pauses = pausesOfWorker(5_000)
-  await world.advanceTo(8 * MINUTE)
-  expect(pauses).toEqual([2, 2, 2])
-  await world.advanceUntilSettled(old.leases.close())
-  await world.advance(3 * MINUTE)
-  expect(await world.listKeys()).toEqual(['sync:1#last'])
+it('the records of a row that leaves the list are deleted without another search', async () => {
+  cluster.upsertEntries(IN_JUNE, 2)
+  const gapMinutes = startWorkerWithSearchDurations(5_000)
+  await cluster.advanceTo(5 * MINUTE)
+
+  cluster.removeEntries(2)
+  await cluster.advance(MINUTE)
+
+  expect(await cluster.listKeys()).toEqual(['sync:1#last'])
+  expect(gapMinutes).toEqual([2]) // the latest search was at minute 2
 })
 
-it('the records of a row that leaves the list go without a search', async () => {
-  world.upsertEntries(IN_JUNE, 2)
-  const pauses = pausesOfWorker(5_000)
-  await world.advanceTo(5 * MINUTE)
-  world.removeEntries(2)
-  await world.advance(MINUTE)
-  expect([await world.listKeys(), pauses]).toEqual([['sync:1#last'], [2]])
-})
+it('despite slow searches, an entry that was removed while paused is deleted soon after it is resumed', async () => {
+  cluster.upsertEntries(IN_JUNE, 2)
+  startWorkerWithSearchDurations(5_000)
+  await cluster.advanceTo(5 * MINUTE)
+  await cluster.operate('pause', 'sync:2')
+  cluster.removeEntries(2)
+  await cluster.advanceTo(10 * MINUTE)
 
-it('despite slow searches, the records of a paused and removed entry go soon after its resume', async () => {
-  world.upsertEntries(IN_JUNE, 2)
-  pausesOfWorker(5_000)
-  await world.advanceTo(5 * MINUTE)
-  await world.operate('pause', 'sync:2')
-  world.removeEntries(2)
-  await world.advanceTo(10 * MINUTE)
-  await world.operate('resume', 'sync:2')
-  await world.advance(3 * MINUTE)
-  expect(await world.listKeys()).toEqual(['sync:1#last'])
+  await cluster.operate('resume', 'sync:2')
+  await cluster.advance(3 * MINUTE)
+
+  expect(await cluster.listKeys()).toEqual(['sync:1#last'])
 })
