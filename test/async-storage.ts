@@ -1,4 +1,4 @@
-// An AsyncLocalStorage that ends with its test.
+// An AsyncLocalStorage that is disabled when its test finishes.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { onTestFinished } from 'vitest'
 

@@ -6,11 +6,11 @@ import { build, type Plugin } from 'esbuild'
 
 const ROOT = fileURLToPath(new URL('..', import.meta.url))
 /** Inside the checkout, so that a program finds `holdfast` and the other packages. */
-const FOLDER = join(ROOT, '.cache/programs')
+const OUTPUT_FOLDER = join(ROOT, '.cache/programs')
 
 /** Each module keeps its own `import.meta.url`, from which it finds files and packages. */
-const ownUrls: Plugin = {
-  name: 'own-urls',
+const preserveImportMetaUrl: Plugin = {
+  name: 'preserve-import-meta-url',
   setup({ onLoad }) {
     onLoad({ filter: /\.ts$/ }, ({ path }) => ({
       contents: readFileSync(path, 'utf8').replaceAll('import.meta.url', JSON.stringify(pathToFileURL(path).href)),
@@ -30,11 +30,12 @@ export async function bundleProgram(program: URL): Promise<string> {
     format: 'esm',
     target: 'node20',
     keepNames: true,
-    plugins: [ownUrls],
+    plugins: [preserveImportMetaUrl],
     write: false,
   })
-  const file = join(FOLDER, `${relative(ROOT, source).replaceAll('/', '-')}.mjs`)
-  mkdirSync(FOLDER, { recursive: true })
+
+  const file = join(OUTPUT_FOLDER, `${relative(ROOT, source).replaceAll('/', '-')}.mjs`)
+  mkdirSync(OUTPUT_FOLDER, { recursive: true })
   // Another test process may be starting the same program, and must never see half a file.
   writeFileSync(`${file}.${process.pid}`, outputFiles.map(({ text }) => text).join(''))
   renameSync(`${file}.${process.pid}`, file)

@@ -1,4 +1,5 @@
-// Runs the tasks and the shutdown of docs/getting-started.md unchanged, with the set-up of each database.
+// Runs the examples of docs/getting-started.md unchanged, with the setup module (`leases.mjs`) of each database. The
+// programs in the strings below import those examples, and define the functions that the page leaves to the reader.
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { text } from 'node:stream/consumers'
@@ -14,10 +15,11 @@ import { PostgresServer } from './servers/postgres.js'
 import { RedisServer } from './servers/redis.js'
 
 /**
- * A run that waits for a message, and then uses all that the set-up exports. It is requested, because with a short
- * interval, a slow run would make the schedule warn of a skipped time.
+ * A scheduled job that waits for a message, and then uses everything that `leases.mjs` exports. It is due only on
+ * 29 February and is started with `runNow`, because with a short interval, a slow run would cause a warning about a
+ * skipped run. At each signal, the program reports how many listeners that signal has.
  */
-const JOB = `
+const JOB_PROGRAM = `
 import { once as next } from 'node:events'
 import { once } from 'holdfast/idempotency'
 import * as setUp from './leases.mjs'
@@ -36,8 +38,8 @@ leases.schedule('export', '0 3 29 2 *', { finishOnShutdown: true }, async () => 
 })
 while (!hasStarted && !(await leases.runNow('export').catch(() => false)));`
 
-/** A request that waits for a message, and then takes a lock. The timer would keep the process alive. */
-const SERVER = `
+/** A server whose handler waits for a message, and then takes a lock. Its timer would keep the process alive. */
+const SERVER_PROGRAM = `
 import { once } from 'node:events'
 import express from 'express'
 import { leases } from './leases.mjs'
@@ -50,8 +52,8 @@ globalThis.app = express().post('/', async (request, response) => {
 })
 await import('./listen.mjs')`
 
-/** Pays the ORDERS in turn. The provider's first response is lost, and it always declines one key. */
-const PAYMENTS = `
+/** Pays the `ORDERS` one by one. The provider loses its first response, and always declines `payment:no-funds`. */
+const PAYMENTS_PROGRAM = `
 import { closeHoldfast } from './leases.mjs'
 import { pay } from './pay.mjs'
 
@@ -66,8 +68,8 @@ for (const order of JSON.parse(process.env.ORDERS)) results.push(await pay(order
 await closeHoldfast()
 console.log(JSON.stringify({ keys, results }))`
 
-/** Replaces the set-up, so that the query takes its 7 seconds in virtual time. */
-const SLOW_QUERY = `
+/** Replaces `leases.mjs`, so that the query takes its 7 seconds in virtual time. */
+const SLOW_QUERY_SETUP = `
 import { createCache } from 'holdfast/cache'
 import { VirtualClock } from 'holdfast/testing'
 
@@ -75,7 +77,7 @@ export const clock = new VirtualClock()
 export const cache = createCache({ clock })
 globalThis.findUser = () => new Promise((resolve) => clock.setTimer(7_000, () => resolve('Ada')))`
 
-const READER = `
+const READ_USER_PROGRAM = `
 import { clock } from './leases.mjs'
 import { getUser } from './users.mjs'
 
@@ -83,7 +85,7 @@ const reading = getUser(1).catch(({ name }) => name)
 await clock.advanceUntil(reading)
 console.log(await reading)`
 
-const USERS = `
+const RENAME_USER_PROGRAM = `
 import { closeHoldfast } from './leases.mjs'
 
 let row = 'Ada'
@@ -96,8 +98,8 @@ names.push(await getUser(process.pid))
 await closeHoldfast()
 console.log(...names)`
 
-/** A real `close` waits 10 seconds for Redis before it rejects. */
-const LOST_INVALIDATIONS = `
+/** Stubs the failure of `cache.close`, because the real one waits 10 seconds for Redis before it rejects. */
+const LOST_INVALIDATIONS_PROGRAM = `
 import { cache, closeHoldfast } from './leases.mjs'
 
 await cache.close()
@@ -105,7 +107,7 @@ cache.close = () => Promise.reject(new Error('undelivered'))
 await closeHoldfast()
 console.log('closed')`
 
-const CRON = `
+const CRON_PROGRAM = `
 import { leases } from './leases.mjs'
 import './report.mjs'
 
@@ -113,21 +115,21 @@ globalThis.writeReport = (time) => process.send(time.toISOString())
 const scheduledFor = new Date('2020-01-01T02:00Z')
 while (!(await leases.runNow('report', { scheduledFor }).catch(() => false)));`
 
-/** Returns the page's block that contains `call`, without its types. */
-function taskWith(call: string): string {
-  const task = Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes(call)) ?? ''
-  return ts.transpile(task, { target: ts.ScriptTarget.ESNext })
+/** Returns the page's code block that contains `call`, compiled to JavaScript. */
+function findExample(call: string): string {
+  const example = Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes(call)) ?? ''
+  return ts.transpile(example, { target: ts.ScriptTarget.ESNext })
 }
 
-/** Returns the output of a script, which must exit by itself with `exitCode`. */
-async function outputOf(child: ChildProcess, exitCode = 0): Promise<string> {
-  const [output, [code]] = await Promise.all([text(child.stdout as NodeJS.ReadableStream), once(child, 'exit')])
-  expect(code).toBe(exitCode)
+/** Returns the output of a script, which must exit by itself with `expectedExitCode`. */
+async function runToCompletion(child: ChildProcess, expectedExitCode = 0): Promise<string> {
+  const [output, [exitCode]] = await Promise.all([text(child.stdout as NodeJS.ReadableStream), once(child, 'exit')])
+  expect(exitCode).toBe(expectedExitCode)
   return output
 }
 
 let postgres: PostgresServer
-let addresses: NodeJS.ProcessEnv
+let databaseUrls: NodeJS.ProcessEnv
 
 beforeAll(async () => {
   const servers = await Promise.all([
@@ -138,99 +140,113 @@ beforeAll(async () => {
   ])
   const [, redis, mysql, mongodb] = servers
   postgres = servers[0]
-  addresses = {
+  databaseUrls = {
     REDIS_URL: `redis://127.0.0.1:${redis.port}`,
     MYSQL_URL: `mysql://root@127.0.0.1:${mysql.port}/test`,
     MONGODB_URL: mongodb.url,
   }
+
   return () => Promise.all(servers.map((server) => server.stop()))
 })
 
-it('the cached query may take 7 seconds', async () => {
+// The default `loadTimeoutMs` is 5 seconds, so the example has to raise it.
+it('the cache example returns the result of a query that takes 7 seconds', async () => {
   const programs = new PagePrograms(postgres, SET_UP_PAGE)
   onTestFinished(() => programs.remove())
-  programs.write('leases', SLOW_QUERY)
-  programs.write('users', taskWith('cache.namespace('))
-  programs.write('reader', READER)
-  expect(await outputOf(programs.start('reader', {}))).toBe('Ada\n')
+  programs.write('leases', SLOW_QUERY_SETUP)
+  programs.write('users', findExample('cache.namespace('))
+  programs.write('reader', READ_USER_PROGRAM)
+
+  expect(await runToCompletion(programs.start('reader', {}))).toBe('Ada\n')
 })
 
-describe.each(DATABASES)('with the set-up for %s', (database) => {
+describe.each(DATABASES)('Getting started on %s', (database) => {
   let programs: PagePrograms
-  const start = (name: string) => programs.start(name, addresses)
+  const start = (name: string) => programs.start(name, databaseUrls)
 
-  /** Pays one order repeatedly, with each of these values in its column `declines`. */
-  async function pay(id: number | string, values: readonly unknown[]): Promise<unknown> {
-    const ORDERS = JSON.stringify(values.map((declines) => ({ id, cents: 100, declines })))
-    return JSON.parse(await outputOf(programs.start('payments', { ...addresses, ORDERS })))
+  /** Calls `pay` for each value of the order's `declines` column. Returns the provider's keys and the results. */
+  async function payRepeatedly(orderId: number | string, declinesValues: readonly unknown[]): Promise<unknown> {
+    const ORDERS = JSON.stringify(declinesValues.map((declines) => ({ id: orderId, cents: 100, declines })))
+    return JSON.parse(await runToCompletion(programs.start('payments', { ...databaseUrls, ORDERS })))
   }
 
   beforeAll(() => {
     programs = new PagePrograms(postgres, SET_UP_PAGE, database)
-    programs.write('job', JOB)
-    programs.write('listen', taskWith('app.listen('))
-    programs.write('server', SERVER)
-    programs.write('pay', taskWith('function pay('))
-    programs.write('payments', PAYMENTS)
-    programs.write('users', taskWith('cache.namespace('))
-    programs.write('rename', USERS)
-    programs.write('report', taskWith('leases.schedule('))
-    programs.write('cron', CRON)
+    programs.write('job', JOB_PROGRAM)
+    programs.write('listen', findExample('app.listen('))
+    programs.write('server', SERVER_PROGRAM)
+    programs.write('pay', findExample('function pay('))
+    programs.write('payments', PAYMENTS_PROGRAM)
+    programs.write('users', findExample('cache.namespace('))
+    programs.write('rename', RENAME_USER_PROGRAM)
+    programs.write('report', findExample('leases.schedule('))
+    programs.write('cron', CRON_PROGRAM)
   })
 
   afterAll(() => programs.remove())
 
-  it('a run finishes through repeated signals, and can use its connections until then', async () => {
+  it('a scheduled run finishes despite repeated signals, and can still use its connections', async () => {
     const child = start('job')
     let output = ''
     for (const stream of [child.stdout, child.stderr]) stream?.on('data', (data) => (output += data))
     const closed = once(child, 'close')
-    await once(child, 'message')
+    await once(child, 'message') // the run has started
+
     for (const signal of ['SIGTERM', 'SIGTERM', 'SIGINT'] as const) {
       child.kill(signal)
-      const [listeners] = await Promise.race([once(child, 'message'), closed])
-      expect(listeners, "the job's listener and the page's, without which a signal would end the process").toBe(2)
+      const [listenerCount] = await Promise.race([once(child, 'message'), closed])
+      expect(listenerCount, "the job's listener and the page's, without which a signal would end the process").toBe(2)
     }
+
     child.send('finish', () => {})
-    expect([(await closed)[0], output]).toEqual([0, 'finished\n'])
+    const [exitCode] = await closed
+    expect(exitCode).toBe(0)
+    expect(output).toBe('finished\n')
   })
 
   if (database === 'postgres')
     it('a server finishes its request after SIGTERM, and exits despite a timer', async () => {
-      const { child, url } = await programs.serve('server', addresses)
+      const { child, url } = await programs.serve('server', databaseUrls)
       const response = fetch(url, { method: 'POST' })
-      await once(child, 'message')
+      await once(child, 'message') // the handler has started
+
       const exitCode = terminateAndGetExitCode(child)
       await waitUntilNotListening(url)
       child.send('finish')
-      expect([await (await response).text(), await exitCode]).toEqual(['finished', 0])
+
+      expect(await (await response).text()).toBe('finished')
+      expect(await exitCode).toBe(0)
     })
 
-  it('the cron job passes its scheduled time to the report', async () => {
-    expect((await once(start('cron'), 'message'))[0]).toBe('2020-01-01T02:00:00.000Z')
+  it('the cron job passes its scheduled time to writeReport', async () => {
+    const [reportTime] = await once(start('cron'), 'message')
+
+    expect(reportTime).toBe('2020-01-01T02:00:00.000Z')
   })
 
   if (hasCache(database))
-    it('a renamed user is read with the new name, and the script ends after closeHoldfast', async () => {
-      expect(await outputOf(start('rename'))).toBe('Ada Grace\n')
+    it('a renamed user is read with the new name, and the script exits after closeHoldfast', async () => {
+      expect(await runToCompletion(start('rename'))).toBe('Ada Grace\n')
     })
 
   if (hasCache(database))
-    it('closeHoldfast finishes although the cache has lost invalidations, and the exit code is 1', async () => {
-      programs.write('lost', LOST_INVALIDATIONS)
-      expect(await outputOf(start('lost'), 1)).toBe('closed\n')
+    it('if the cache has lost invalidations, closeHoldfast still finishes, and the exit code is 1', async () => {
+      programs.write('lost', LOST_INVALIDATIONS_PROGRAM)
+
+      expect(await runToCompletion(start('lost'), 1)).toBe('closed\n')
     })
 
-  // Copies of earlier releases have paid orders under this key. With another key, a new copy would charge them again.
+  // Users of this example from earlier releases have paid orders under this key. If the example changed the key, an
+  // updated application would charge those orders again.
   it('an order without declines has the key payment:ID, which is sent again only after a lost response', async () => {
-    expect(await pay(7, [undefined, 0, null, '0'])).toEqual({
+    expect(await payRepeatedly(7, [undefined, 0, null, '0'])).toEqual({
       keys: ['payment:7', 'payment:7'],
       results: ['timeout', 100, 100, 100],
     })
   })
 
   it('a declined order is paid once, under a new key', async () => {
-    expect(await pay('no-funds', [0, 0, 1, '1'])).toEqual({
+    expect(await payRepeatedly('no-funds', [0, 0, 1, '1'])).toEqual({
       keys: ['payment:no-funds', 'payment:no-funds', 'payment:no-funds:1'],
       results: ['timeout', 'declined', 100, 100],
     })

@@ -1,4 +1,4 @@
-// The install commands that the pages print. scripts/check-packages.ts runs those of the README.
+// Checks the install commands in the READMEs and the docs. scripts/check-packages.ts runs those of the README.
 import { readdirSync, readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 
@@ -7,8 +7,9 @@ const { version } = JSON.parse(read('package.json'))
 const docs = readdirSync(new URL('../docs', import.meta.url), { recursive: true }).map((path) => `docs/${path}`)
 const pages = ['README.md', 'packages/cli/README.md', ...docs.filter((path) => path.endsWith('.md'))]
 
-it('every page installs Holdfast from a tarball with the exact name of this version', () => {
+it('every install command in the docs uses the tarball of the current version', () => {
   const commands = pages.flatMap((page) => read(page).match(/npm (install|pack) [^`#\n]*holdfast[^`#\n]*/g) ?? [])
+
   expect(new Set(commands.map((command) => command.trim()))).toEqual(
     new Set([
       'npm pack /path/to/holdfast',

@@ -1,4 +1,4 @@
-// Runs the programs of a page of the docs unchanged, each in its own process.
+// Runs the programs of a documentation page unchanged, each in its own process.
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -15,7 +15,7 @@ export class PagePrograms {
   readonly #folder: string
   readonly #env: NodeJS.ProcessEnv
 
-  /** The programs of `page` can also import the modules of getting started, in the form for `database`. */
+  /** The programs of `page` can also import the setup modules of Getting started, in the variant for `database`. */
   constructor(postgres: PostgresServer, page: string, database?: Database) {
     // Inside the repository, where `holdfast` and the other packages are found.
     mkdirSync(join(root, '.cache'), { recursive: true })
@@ -33,19 +33,23 @@ export class PagePrograms {
   }
 
   /** The process is killed when the test finishes. */
-  start(name: string, variables: NodeJS.ProcessEnv): ChildProcess {
-    const env = { ...this.#env, ...variables }
+  start(name: string, extraEnv: NodeJS.ProcessEnv): ChildProcess {
+    const env = { ...this.#env, ...extraEnv }
     const child = fork(`${name}.mjs`, { cwd: this.#folder, env, execArgv: [], silent: true })
-    let errors = ''
-    child.stderr?.on('data', (data) => (errors += data))
-    onTestFailed(() => console.error(errors))
+
+    let stderr = ''
+    child.stderr?.on('data', (data) => (stderr += data))
+    onTestFailed(() => console.error(stderr))
     onTestFinished(() => void child.kill('SIGKILL'))
     return child
   }
 
-  async serve(name: string, variables: NodeJS.ProcessEnv = {}): Promise<{ child: ChildProcess; url: string }> {
+  /** Starts a program with a free `PORT`, and waits until it responds there. */
+  async serve(name: string, extraEnv: NodeJS.ProcessEnv = {}): Promise<{ child: ChildProcess; url: string }> {
     const port = await freePort()
-    const [child, url] = [this.start(name, { ...variables, PORT: String(port) }), `http://127.0.0.1:${port}`]
+    const child = this.start(name, { ...extraEnv, PORT: String(port) })
+    const url = `http://127.0.0.1:${port}`
+
     await waitUntil(`${name} listens`, () => fetch(url, { method: 'HEAD' }).catch(() => false))
     return { child, url }
   }

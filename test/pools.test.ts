@@ -1,4 +1,5 @@
-// The Postgres pools that users copy from the README, the docs, the examples, the doc comments and an error.
+// Checks the options of every Postgres pool that users may copy: from the READMEs, the docs, the example applications,
+// the doc comments and an error message.
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -9,7 +10,7 @@ import { postgresStore } from '../src/stores/postgres/index.js'
 
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
 
-const ofApplications = execFileSync('git', ['ls-files', 'examples/*.ts', 'examples/*.js'], {
+const applicationFiles = execFileSync('git', ['ls-files', 'examples/*.ts', 'examples/*.js'], {
   cwd: root,
   encoding: 'utf8',
 })
@@ -17,48 +18,55 @@ const ofApplications = execFileSync('git', ['ls-files', 'examples/*.ts', 'exampl
   .split('\n')
   .map((from) => ({ from, code: read(from) }))
 
-/** Returns `options`, and the lines of `text` that define the constants in it, as for `{ ...database }`. */
-function expanded(options: string, text: string): string {
+/** Appends to `options` the lines of `text` that define its constants, such as `database` in `{ ...database }`. */
+function withConstantDefinitions(options: string, text: string): string {
   const names = options.match(/(?<![.\w])\w+|(?<=\.{3})\w+/g) ?? []
   return [options, ...names.map((name) => new RegExp(`const ${name} = .*`).exec(text)?.[0])].join()
 }
 
-/** What precedes a pool that Holdfast gets as its first argument, or as the option `{ listen }`. */
-const HOLDFAST_ARGUMENT = /postgres(Store|Records|Changes|Journal)\((this\.|\w+, \{ )?/.source
+/** Matches a call of Holdfast up to its pool, which is the first argument or the `{ listen }` option. */
+const HOLDFAST_CALL_PREFIX = /postgres(Store|Records|Changes|Journal)\((this\.|\w+, \{ )?/.source
 
-// The lines of an excerpt are in its application.
-const pools = [...docExamples, ...ofApplications, ...ofComments].flatMap(({ from, code }) =>
+// Excerpts in the docs are covered by the application files that they quote.
+const pools = [...docExamples, ...applicationFiles, ...ofComments].flatMap(({ from, code }) =>
   [...code.matchAll(/(?:(\w+) = |(\w+)\()?new (?:pg\.)?Pool\(([^)]*)\)/g)].map(([, name, callee, options = '']) => ({
-    place: `${from}: ${name ?? callee}`,
-    options: expanded(options, code + read(from)),
-    isForHoldfast: new RegExp(`${HOLDFAST_ARGUMENT}${name ?? 'new'}\\b`).test(code),
+    location: `${from}: ${name ?? callee}`,
+    options: withConstantDefinitions(options, code + read(from)),
+    isForHoldfast: new RegExp(`${HOLDFAST_CALL_PREFIX}${name ?? 'new'}\\b`).test(code),
   })),
 )
 
-const placesWhere = (isWrong: (pool: (typeof pools)[number]) => boolean) =>
-  pools.filter(isWrong).map(({ place }) => place)
+const findPoolLocations = (matches: (pool: (typeof pools)[number]) => boolean) =>
+  pools.filter(matches).map(({ location }) => location)
 
-it('the pools of stores and of applications are found', () => {
+it("the search finds Holdfast's pools and application pools in the docs, the examples and the doc comments", () => {
   for (const isForHoldfast of [true, false]) {
-    const places = placesWhere((pool) => pool.isForHoldfast === isForHoldfast).join()
-    expect(places).toMatch(/docs\/getting-started\.md.*examples\/.*,src\//)
+    const locations = findPoolLocations((pool) => pool.isForHoldfast === isForHoldfast).join()
+    expect(locations).toMatch(/docs\/getting-started\.md.*examples\/.*,src\//)
   }
 })
 
-it('each pool that only Holdfast uses limits its logins, which would otherwise fill it after a hung server', () => {
-  expect(placesWhere((pool) => pool.isForHoldfast && !pool.options.includes('connectionTimeoutMillis'))).toEqual([])
+// Without the timeout, connection attempts to a hung server would fill the pool.
+it('each pool that only Holdfast uses sets connectionTimeoutMillis', () => {
+  expect(findPoolLocations((pool) => pool.isForHoldfast && !pool.options.includes('connectionTimeoutMillis'))).toEqual(
+    [],
+  )
 })
 
-it('the pool that an error advises instead of an ORM limits its logins too', () => {
+it('the error for an ORM passed to postgresStore suggests a pool with connectionTimeoutMillis', () => {
   const orm = knex({ client: 'pg' })
+
   expect(() => postgresStore(orm as never)).toThrow(/pass new pg\.Pool\([^)]*connectionTimeoutMillis/)
 })
 
-it('no other pool has that limit, which also ends the wait for a busy pool', () => {
-  expect(placesWhere((pool) => !pool.isForHoldfast && pool.options.includes('connectionTimeoutMillis'))).toEqual([])
+it('no application pool sets connectionTimeoutMillis, which would also limit the wait for a busy pool', () => {
+  expect(findPoolLocations((pool) => !pool.isForHoldfast && pool.options.includes('connectionTimeoutMillis'))).toEqual(
+    [],
+  )
 })
 
-it('each pool of a page or an application reads DATABASE_URL', () => {
-  const places = placesWhere((pool) => !pool.options.includes('process.env.DATABASE_URL'))
-  expect(places.filter((place) => !place.startsWith('src/'))).toEqual([])
+it('each pool in the docs and the example applications reads DATABASE_URL', () => {
+  const locations = findPoolLocations((pool) => !pool.options.includes('process.env.DATABASE_URL'))
+
+  expect(locations.filter((location) => !location.startsWith('src/'))).toEqual([])
 })

@@ -1,4 +1,5 @@
-// Runs the set-up and the shutdown of docs/guides/production.md unchanged, on Postgres.
+// Runs the pool setup and the graceful shutdown of docs/guides/production.md unchanged, on Postgres. The programs in
+// the strings below extend the page's examples, and exchange messages with the test so that it controls each step.
 import { once } from 'node:events'
 import { Agent, request } from 'node:http'
 import { buffer } from 'node:stream/consumers'
@@ -11,19 +12,29 @@ import { startKeepAliveTraffic, waitUntilNotListening } from './servers/keep-ali
 import { PostgresServer } from './servers/postgres.js'
 import { waitUntil } from './servers/waiting.js'
 
-/** Larger than the buffers of a connection. */
+/** Larger than a socket's buffers, so that an early exit would truncate the response. */
 const REPORT_BYTES = 30_000_000
 
-/** Adds the reader's part to `server.mjs`. The wait for requests ends only when the test sends "time is up". */
-const APPLICATION = `
+/**
+ * Adds an application to the page's `server.mjs`:
+ *
+ * - `POST /report` holds the key `report` until the test sends "finish", or the shutdown aborts it.
+ * - A background job holds the key `JOB` until it is aborted. With `HUNG_JOB`, another one ignores the abort.
+ * - `WORKER` adds a queue worker, whose `close` either takes a lock (`quick`) or outlasts the abort (`slow`).
+ *
+ * The shutdown's limits of 10 and 2 seconds are raised to 10 minutes, so that a slow machine cannot reach them. The
+ * first limit, which is the wait for requests and workers, expires when the test sends "time is up".
+ */
+const APPLICATION_PROGRAM = `
 import { subscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { systemClock } from 'holdfast'
 import { leases } from './leases.mjs'
 
-const told = (word) => new Promise((resolve) => process.on('message', (message) => message === word && resolve()))
-const timeIsUp = told('time is up')
-function controlWaits() {
+const waitForMessage = (expected) =>
+  new Promise((resolve) => process.on('message', (message) => message === expected && resolve()))
+const timeIsUp = waitForMessage('time is up')
+function controlShutdownTimers() {
   const { setTimer } = systemClock
   let isFirst = true
   systemClock.setTimer = (ms, fn) => {
@@ -34,12 +45,12 @@ function controlWaits() {
     return setTimer(ms === 10_000 || ms === 2_000 ? 600_000 : ms, fn)
   }
 }
-// As behind a load balancer, idle connections stay open for long.
+// As behind a load balancer, idle connections stay open for a long time.
 subscribe('http.server.request.start', ({ server }) => server.listening && (server.keepAliveTimeout = 600_000))
 
 globalThis.writeReport = async (signal) => {
   process.send('writing')
-  await Promise.race([told('finish'), once(signal, 'abort')])
+  await Promise.race([waitForMessage('finish'), once(signal, 'abort')])
   signal.throwIfAborted()
   return 'x'.repeat(${REPORT_BYTES})
 }
@@ -52,22 +63,22 @@ if (process.env.HUNG_JOB) {
 }
 const { workers } = await import('./server.mjs')
 const { pool } = await import('./leases.mjs')
-workers.add({ close: controlWaits })
-const closes = {
-  quick: () => told('last job').then(() => leases.hold('queued', () => process.send('done'))),
+workers.add({ close: controlShutdownTimers })
+const closeByWorker = {
+  quick: () => waitForMessage('last job').then(() => leases.hold('queued', () => process.send('done'))),
   slow: () => once(job.signal, 'abort').then(() => pool.query('select pg_sleep(0.5)')).then(() => process.send('done')),
 }
-if (process.env.WORKER) workers.add({ close: closes[process.env.WORKER] })`
+if (process.env.WORKER) workers.add({ close: closeByWorker[process.env.WORKER] })`
 
-/** Adds the page's worker for pg-boss. Like pg-boss 12, the queue closes its pool in `stop`, unless `close` is false. */
-const withQueue = (worker: string) => `
+/** Adds the page's pg-boss worker. Like pg-boss 12, the stub closes its pool in `stop`, unless `close` is false. */
+const queueProgram = (workerCode: string) => `
 import './application.mjs'
 import { leases, pool } from './leases.mjs'
 import { workers } from './server.mjs'
 
 let isOpen = true
 const boss = { stop: async ({ close = true } = {}) => (isOpen = !close) }
-workers.add(${worker})
+workers.add(${workerCode})
 const lease = await leases.acquire('sender')
 lease.signal.addEventListener('abort', async () => {
   await pool.query('select pg_sleep(0.2)')
@@ -75,7 +86,7 @@ lease.signal.addEventListener('abort', async () => {
 })
 process.send('ready')`
 
-/** Extends `customers.mjs`, so that the shutdown never gets beyond its wait for the server. */
+/** Appended to `customers.mjs`. The server never closes, so the shutdown stays in its wait for requests. */
 const ENDLESS_REQUEST = `
 import { systemClock } from 'holdfast'
 
@@ -84,7 +95,7 @@ const { setTimer } = systemClock
 systemClock.setTimer = (ms, fn) => setTimer(ms === 10_000 ? 600_000 : ms, fn)`
 
 /** Pauses inside a transaction until its connection has ended and a message has arrived. */
-const TRANSACTIONS = `
+const TRANSACTIONS_PROGRAM = `
 import { once } from 'node:events'
 import { pool } from './leases.mjs'
 
@@ -104,9 +115,10 @@ let programs: PagePrograms
 beforeAll(async () => {
   postgres = await PostgresServer.start()
   programs = new PagePrograms(postgres, 'docs/guides/production.md')
-  programs.write('application', APPLICATION)
-  programs.write('transactions', TRANSACTIONS)
-  programs.write('queue', withQueue(/\{ close: .*boss.* \}/.exec(programs.read('server'))?.[0] ?? ''))
+  programs.write('application', APPLICATION_PROGRAM)
+  programs.write('transactions', TRANSACTIONS_PROGRAM)
+  // The page shows the worker for pg-boss in a comment.
+  programs.write('queue', queueProgram(/\{ close: .*boss.* \}/.exec(programs.read('server'))?.[0] ?? ''))
 })
 
 afterAll(async () => {
@@ -114,20 +126,23 @@ afterAll(async () => {
   programs.remove()
 })
 
-describe('the shutdown', () => {
-  let jobs = 0
+describe('graceful shutdown', () => {
+  let jobCount = 0
 
-  async function serve(variables: NodeJS.ProcessEnv = {}) {
-    const job = `job-${++jobs}`
-    const { child, url } = await programs.serve('application', { JOB: job, ...variables })
+  async function startApplication(extraEnv: NodeJS.ProcessEnv = {}) {
+    const jobKey = `job-${++jobCount}`
+    const { child, url } = await programs.serve('application', { JOB: jobKey, ...extraEnv })
+
     const pool = new pg.Pool({ connectionString: postgres.url })
     onTestFinished(() => pool.end())
     const leases = createLeases({ store: postgresStore(pool) })
+
     return {
       child,
       url,
-      heldKeys: async () =>
-        (await Promise.all([job, 'report'].map((key) => leases.inspect(key)))).flatMap(({ holders }) => holders),
+      /** Returns the holders of the background job's key and of the report's key. */
+      readHolders: async () =>
+        (await Promise.all([jobKey, 'report'].map((key) => leases.inspect(key)))).flatMap(({ holders }) => holders),
       /** Returns once the handler has its lock. The client never closes its connection. */
       async beginReport() {
         const agent = new Agent({ keepAlive: true })
@@ -140,80 +155,100 @@ describe('the shutdown', () => {
     }
   }
 
-  it('finishes under keep-alive traffic, lets a request finish through two signals, and frees the keys', async () => {
-    const { child, url, beginReport, heldKeys } = await serve()
+  it('lets a request finish despite two signals and keep-alive traffic, and then releases the locks', async () => {
+    const { child, url, beginReport, readHolders } = await startApplication()
     const { lastResponse } = await startKeepAliveTraffic(url)
     const { response } = await beginReport()
+
     const exitCode = terminateAndGetExitCode(child)
     await waitUntilNotListening(url)
     child.kill('SIGINT')
     expect(await lastResponse).toMatch(/^connection: close/im)
-    expect(await heldKeys()).toHaveLength(2)
+    expect(await readHolders()).toHaveLength(2)
+
     child.send('finish')
     expect((await buffer(await response)).length).toBe(REPORT_BYTES)
-    expect([await exitCode, await heldKeys()]).toEqual([0, []])
+    expect(await exitCode).toBe(0)
+    expect(await readHolders()).toEqual([])
   })
 
-  it('aborts the work of a request that outlasts the wait, and frees the keys', async () => {
-    const { child, url, beginReport, heldKeys } = await serve()
+  it('aborts a request that outlasts the wait for requests, and releases the locks', async () => {
+    const { child, url, beginReport, readHolders } = await startApplication()
     const { response } = await beginReport()
-    response.catch(() => {}) // the exit can come before the response
+    response.catch(() => {}) // the process can exit before it responds
+
     const exitCode = terminateAndGetExitCode(child)
     await waitUntilNotListening(url)
     child.send('time is up')
-    expect([await exitCode, await heldKeys()]).toEqual([0, []])
+
+    expect(await exitCode).toBe(0)
+    expect(await readHolders()).toEqual([])
   })
 
   it.each([
     ['take locks until it has closed', 'quick', 'last job'],
-    ['record the job that the client has aborted', 'slow', 'time is up'],
-  ])("lets a queue's worker %s", async (_, WORKER, word) => {
-    const { child, url } = await serve({ WORKER })
+    ['use the database after the shutdown has aborted its job', 'slow', 'time is up'],
+  ])('lets a queue worker %s', async (_, workerKind, trigger) => {
+    const { child, url } = await startApplication({ WORKER: workerKind })
+
     const exitCode = terminateAndGetExitCode(child)
     await waitUntilNotListening(url)
-    const done = once(child, 'message')
-    child.send(word, () => {})
-    expect(await Promise.race([done.then(([message]) => message), exitCode])).toBe('done')
+    const workerReport = once(child, 'message')
+    child.send(trigger, () => {})
+
+    // The worker must finish before the process exits.
+    expect(await Promise.race([workerReport.then(([message]) => message), exitCode])).toBe('done')
     expect(await exitCode).toBe(0)
   })
 
   it("keeps the application's pool and pg-boss open until the last job has finished", async () => {
     const child = programs.start('queue', { JOB: 'beside-queue', PORT: '0' })
-    await once(child, 'message')
-    const [sent, exitCode] = [once(child, 'message'), terminateAndGetExitCode(child)]
-    expect(await Promise.race([sent.then(([message]) => message), exitCode])).toBe('sent')
+    await once(child, 'message') // the job has its lock
+
+    const jobReport = once(child, 'message')
+    const exitCode = terminateAndGetExitCode(child)
+
+    expect(await Promise.race([jobReport.then(([message]) => message), exitCode])).toBe('sent')
     expect(await exitCode).toBe(0)
   })
 
-  it('the server of the guide to partitions gives them up while a request is still running', async () => {
+  it("the partitions guide's server releases its partition while it is still waiting for requests", async () => {
     const guide = new PagePrograms(postgres, 'docs/guides/partitions.md')
     onTestFinished(() => guide.remove())
     guide.write('owner', guide.read('customers').replace('count: 64', 'count: 1, settleMs: 100') + ENDLESS_REQUEST)
     const child = guide.start('owner', { PORT: '0' })
+
     const pool = new pg.Pool({ connectionString: postgres.url })
     onTestFinished(() => pool.end())
     const leases = createLeases({ store: postgresStore(pool) })
     const isOwned = async () => (await leases.inspect('customers#0')).holders.length > 0
     await waitUntil('the partition is owned', isOwned)
+
     child.kill('SIGTERM')
+
     await waitUntil('the partition is free', async () => !(await isOwned()))
     expect(child.exitCode).toBeNull()
   })
 
-  it('logs a job that outlasts drainMs, and exits with 1', async () => {
-    const { child } = await serve({ HUNG_JOB: 'hung' })
-    const log = buffer(child.stderr as NodeJS.ReadableStream)
+  it('logs DRAIN_TIMEOUT and exits with code 1 if a job outlasts drainMs', async () => {
+    const { child } = await startApplication({ HUNG_JOB: 'hung' })
+    const stderr = buffer(child.stderr as NodeJS.ReadableStream)
+
     expect(await terminateAndGetExitCode(child)).toBe(1)
-    expect(String(await log)).toContain('DRAIN_TIMEOUT')
+    expect(String(await stderr)).toContain('DRAIN_TIMEOUT')
   })
 })
 
-it("the application's pool survives a restart of the database, and the open transaction rejects", async () => {
+it("the application's pool survives a database restart, and its open transaction fails to commit", async () => {
   await postgres.sql('create table notes (body text)')
   const child = programs.start('transactions', {})
-  expect((await once(child, 'message'))[0]).toEqual({ idle_in_transaction_session_timeout: '30s' })
+  const [sessionSettings] = await once(child, 'message')
+  expect(sessionSettings).toEqual({ idle_in_transaction_session_timeout: '30s' })
+
   await postgres.restart()
   child.send('go on')
-  expect((await once(child, 'message'))[0]).toBe('rejected')
+
+  const [commitOutcome] = await once(child, 'message')
+  expect(commitOutcome).toBe('rejected')
   expect(await postgres.sql('select body from notes')).toEqual([{ body: 'later' }])
 })

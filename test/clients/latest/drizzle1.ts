@@ -1,4 +1,5 @@
-// Opens Drizzle 1 on a database with the table `notes`. No transaction is cast, so compiling this file checks their types.
+// Opens Drizzle 1 on a database with the table `notes`. No transaction is cast, so compiling this file checks that
+// Holdfast accepts their types.
 import { sql } from 'drizzle-orm'
 import { drizzle as drizzleSqlite } from 'drizzle-orm/better-sqlite3'
 import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
@@ -11,18 +12,18 @@ const insert = (id: string) => sql`insert into notes (id) values (${id})`
 
 export function open({ engine, url }: OrmOptions): OpenedOrm {
   const db = engine === 'postgres' ? drizzlePg(url) : drizzleMysql({ client: createPool(url) })
-  return opened(db)
+  return toOpenedOrm(db)
 }
 
-export const openOnPostgresJs = ({ url }: OrmOptions): OpenedOrm => opened(drizzlePostgresJs(url))
+export const openOnPostgresJs = ({ url }: OrmOptions): OpenedOrm => toOpenedOrm(drizzlePostgresJs(url))
 
-type Executing = OpenedOrm['db'] & { execute(query: ReturnType<typeof insert>): PromiseLike<unknown> }
-type Database = Executing & {
-  transaction<T>(work: (tx: Executing) => Promise<T>): Promise<T>
+type Executor = OpenedOrm['db'] & { execute(query: ReturnType<typeof insert>): PromiseLike<unknown> }
+type Database = Executor & {
+  transaction<T>(work: (tx: Executor) => Promise<T>): Promise<T>
   readonly $client: { end(): unknown }
 }
 
-const opened = (db: Database): OpenedOrm => ({
+const toOpenedOrm = (db: Database): OpenedOrm => ({
   db,
   transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.execute(insert(id)))),
   close: () => db.$client.end(),
@@ -32,7 +33,7 @@ export function openSynchronously(path: string): OpenedSyncOrm {
   const db = drizzleSqlite(path)
   return {
     db,
-    // Drizzle's types reject a result that could be a promise, as a type parameter could.
+    // The result is wrapped, because Drizzle's types reject one that could be a promise, as a generic result could.
     transaction: (work) => db.transaction((tx) => ({ result: work(tx, (id) => tx.run(insert(id))) })).result,
     close: () => db.$client.close(),
   }

@@ -1,10 +1,11 @@
-// Connects each client as an application does, and returns the features of its engine.
+// Connects each database client as an application does. A connector takes the name of the package and a URL, and
+// returns the Holdfast features that its database supports, for main-jobs.mjs.
 import assert from 'node:assert/strict'
 
 const isCluster = (url) => url.startsWith('redis+cluster:')
-const addressOf = (url) => ({ host: new URL(url).hostname, port: Number(new URL(url).port) })
+const parseAddress = (url) => ({ host: new URL(url).hostname, port: Number(new URL(url).port) })
 
-async function onRedis(client) {
+async function redisFeatures(client) {
   const { redisCacheStore, redisFence, redisRecords, redisStore } = await import('holdfast/redis')
   const fence = redisFence(client, { birthMark: false })
   return {
@@ -16,19 +17,19 @@ async function onRedis(client) {
   }
 }
 
-async function ioredis(name, url) {
-  const { default: Redis } = await import(name)
-  return onRedis(isCluster(url) ? new Redis.Cluster([addressOf(url)]) : new Redis(url))
+async function connectIoredis(packageName, url) {
+  const { default: Redis } = await import(packageName)
+  return redisFeatures(isCluster(url) ? new Redis.Cluster([parseAddress(url)]) : new Redis(url))
 }
 
-async function redis(name, url) {
-  const { createClient, createCluster } = await import(name)
-  const client = isCluster(url) ? createCluster({ rootNodes: [{ socket: addressOf(url) }] }) : createClient({ url })
+async function connectNodeRedis(packageName, url) {
+  const { createClient, createCluster } = await import(packageName)
+  const client = isCluster(url) ? createCluster({ rootNodes: [{ socket: parseAddress(url) }] }) : createClient({ url })
   await client.connect()
-  return onRedis(client)
+  return redisFeatures(client)
 }
 
-async function inTransaction(connection, work) {
+async function runAndRollBack(connection, work) {
   await connection.query('begin')
   try {
     await work(connection)
@@ -38,36 +39,36 @@ async function inTransaction(connection, work) {
   }
 }
 
-const onSql = (pool, { store, fence, records, begin }) => ({
+const sqlFeatures = (pool, { store, fence, records, runTransaction }) => ({
   newStore: () => store(pool),
-  fencedWrites: [(grant) => fence.transaction(pool, grant), (grant) => begin((tx) => fence.admit(tx, grant))],
+  fencedWrites: [(grant) => fence.transaction(pool, grant), (grant) => runTransaction((tx) => fence.admit(tx, grant))],
   records: records(pool),
   close: () => pool.end(),
 })
 
-async function onPostgres(pool, begin) {
+async function postgresFeatures(pool, runTransaction) {
   const { postgresFence, postgresRecords, postgresStore } = await import('holdfast/postgres')
-  return onSql(pool, { store: postgresStore, fence: postgresFence(), records: postgresRecords, begin })
+  return sqlFeatures(pool, { store: postgresStore, fence: postgresFence(), records: postgresRecords, runTransaction })
 }
 
-async function pg(name, connectionString) {
-  const pool = new (await import(name)).default.Pool({ connectionString })
-  return onPostgres(pool, async (work) => inTransaction(await pool.connect(), work))
+async function connectPg(packageName, connectionString) {
+  const pool = new (await import(packageName)).default.Pool({ connectionString })
+  return postgresFeatures(pool, async (work) => runAndRollBack(await pool.connect(), work))
 }
 
-async function postgres(name, url) {
-  const sql = (await import(name)).default(url)
-  return onPostgres(sql, sql.begin)
+async function connectPostgresJs(packageName, url) {
+  const sql = (await import(packageName)).default(url)
+  return postgresFeatures(sql, sql.begin)
 }
 
-async function mysql2(name, uri) {
+async function connectMysql2(packageName, uri) {
   const { mysqlFence, mysqlRecords, mysqlStore } = await import('holdfast/mysql')
-  const pool = (await import(`${name}/promise`)).createPool({ uri })
-  const begin = async (work) => inTransaction(await pool.getConnection(), work)
-  return onSql(pool, { store: mysqlStore, fence: mysqlFence(), records: mysqlRecords, begin })
+  const pool = (await import(`${packageName}/promise`)).createPool({ uri })
+  const runTransaction = async (work) => runAndRollBack(await pool.getConnection(), work)
+  return sqlFeatures(pool, { store: mysqlStore, fence: mysqlFence(), records: mysqlRecords, runTransaction })
 }
 
-async function onMongodb(db, client) {
+async function mongodbFeatures(db, client) {
   const { mongodbFence, mongodbRecords, mongodbStore } = await import('holdfast/mongodb')
   const fence = mongodbFence(db)
   return {
@@ -81,26 +82,26 @@ async function onMongodb(db, client) {
   }
 }
 
-async function mongodb(name, url) {
-  const client = new (await import(name)).MongoClient(url)
-  return onMongodb(client.db(), client)
+async function connectMongodb(packageName, url) {
+  const client = new (await import(packageName)).MongoClient(url)
+  return mongodbFeatures(client.db(), client)
 }
 
-async function mongoose(name, url) {
-  const connection = await (await import(name)).default.createConnection(url).asPromise()
-  return onMongodb(connection, connection.getClient())
+async function connectMongoose(packageName, url) {
+  const connection = await (await import(packageName)).default.createConnection(url).asPromise()
+  return mongodbFeatures(connection, connection.getClient())
 }
 
-async function nats(name, servers) {
+async function connectNats(packageName, servers) {
   const { natsStore } = await import('holdfast/nats')
   const connection = await (await import('@nats-io/transport-node')).connect({ servers })
-  const bucket = await new (await import(name)).Kvm(connection).create('holdfast')
+  const bucket = await new (await import(packageName)).Kvm(connection).create('holdfast')
   return { newStore: () => natsStore(bucket), close: () => connection.close() }
 }
 
-async function kubernetes(name, url) {
+async function connectKubernetes(packageName, url) {
   const { kubernetesStore } = await import('holdfast/kubernetes')
-  const { CoordinationV1Api, KubeConfig, Watch } = await import(name)
+  const { CoordinationV1Api, KubeConfig, Watch } = await import(packageName)
   const { pathname: namespace, searchParams } = new URL(url)
   const config = new KubeConfig()
   config.loadFromFile(searchParams.get('kubeconfig'))
@@ -108,9 +109,9 @@ async function kubernetes(name, url) {
   return { newStore: () => kubernetesStore(api, { namespace, watch: new Watch(config) }) }
 }
 
-async function sqlite(name, url) {
+async function connectSqlite(packageName, url) {
   const { sqliteFence, sqliteRecords, sqliteStore } = await import('holdfast/sqlite')
-  const module = await import(name)
+  const module = await import(packageName)
   const Database = module.DatabaseSync ?? module.default
   const db = new Database(':memory:')
   return {
@@ -122,17 +123,17 @@ async function sqlite(name, url) {
 }
 
 export const CONNECTORS = {
-  ioredis,
-  iovalkey: ioredis,
-  redis,
-  pg,
-  postgres,
-  mysql2,
-  mongodb,
-  mongoose,
-  '@nats-io/kv': nats,
-  '@kubernetes/client-node': kubernetes,
-  '@photostructure/sqlite': sqlite,
-  'better-sqlite3': sqlite,
-  libsql: sqlite,
+  ioredis: connectIoredis,
+  iovalkey: connectIoredis,
+  redis: connectNodeRedis,
+  pg: connectPg,
+  postgres: connectPostgresJs,
+  mysql2: connectMysql2,
+  mongodb: connectMongodb,
+  mongoose: connectMongoose,
+  '@nats-io/kv': connectNats,
+  '@kubernetes/client-node': connectKubernetes,
+  '@photostructure/sqlite': connectSqlite,
+  'better-sqlite3': connectSqlite,
+  libsql: connectSqlite,
 }

@@ -1,4 +1,5 @@
-// Makes a store with each line that the docs or an error advise. Nothing is cast, so compiling this file checks the lines.
+// Creates a store in each way that the docs or an error message recommend to users of an ORM. Nothing is cast, so
+// compiling this file checks that the recommended code has valid types.
 import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
 import { drizzle as drizzlePg } from 'drizzle-orm/node-postgres'
 import { drizzle as drizzlePostgresJs } from 'drizzle-orm/postgres-js'

@@ -12,19 +12,21 @@ const require = createRequire(import.meta.url)
 const { DataSource, EntitySchema }: typeof import('typeorm') = require('typeorm')
 
 const Counter = new EntitySchema({ name: 'counters', columns: COLUMNS })
-const engineOf = (url: string) => (url.startsWith('mysql:') ? 'mysql' : 'postgres')
-const openTypeorm = (url: string) => new DataSource({ type: engineOf(url), url, entities: [Counter] }).initialize()
+const engineFromUrl = (url: string) => (url.startsWith('mysql:') ? 'mysql' : 'postgres')
+const openTypeorm = (url: string) => new DataSource({ type: engineFromUrl(url), url, entities: [Counter] }).initialize()
 
 /** Starts a Nest application whose adapter finds `db` under the token `db`. */
-async function nestCls(db: unknown, adapter: unknown, closeDb: () => unknown) {
+async function startNestApplication(db: unknown, adapter: unknown, closeDb: () => unknown) {
   const { NestFactory } = require('@nestjs/core')
   const { ClsModule } = require('nestjs-cls')
   const { ClsPluginTransactional, Propagation, TransactionHost } = require('@nestjs-cls/transactional')
+
   const imports = [{ module: class Database {}, providers: [{ provide: 'db', useValue: db }], exports: ['db'] }]
   const plugins = [new ClsPluginTransactional({ imports, adapter })]
-  const root = { module: class Root {}, imports: [ClsModule.forRoot({ plugins })] }
-  const app = await NestFactory.createApplicationContext(root, { logger: false, abortOnError: false })
+  const rootModule = { module: class Root {}, imports: [ClsModule.forRoot({ plugins })] }
+  const app = await NestFactory.createApplicationContext(rootModule, { logger: false, abortOnError: false })
   const txHost = app.get(TransactionHost)
+
   return {
     txHost,
     transactional: <T>(work: () => Promise<T>): Promise<T> => txHost.withTransaction(work),
@@ -54,7 +56,7 @@ export const libraries: AmbientLibraries = {
     const { TransactionalAdapterTypeOrm } = require('@nestjs-cls/transactional-adapter-typeorm')
     const dataSource = await openTypeorm(url)
     const adapter = new TransactionalAdapterTypeOrm({ dataSourceToken: 'db' })
-    const { txHost, ...library } = await nestCls(dataSource, adapter, () => dataSource.destroy())
+    const { txHost, ...library } = await startNestApplication(dataSource, adapter, () => dataSource.destroy())
     return {
       ...library,
       ambientTransactions: typeormTransactions(() => txHost.tx),
@@ -64,10 +66,10 @@ export const libraries: AmbientLibraries = {
 
   async 'nestjs-cls with Prisma'(url) {
     const { TransactionalAdapterPrisma } = require('@nestjs-cls/transactional-adapter-prisma')
-    const { db, close } = await (await loadOrms())['Prisma 7']({ engine: engineOf(url), url })
-    const sqlFlavor = engineOf(url) === 'mysql' ? 'mysql' : 'postgresql'
+    const { db, close } = await (await loadOrms())['Prisma 7']({ engine: engineFromUrl(url), url })
+    const sqlFlavor = engineFromUrl(url) === 'mysql' ? 'mysql' : 'postgresql'
     const adapter = new TransactionalAdapterPrisma({ prismaInjectionToken: 'db', sqlFlavor })
-    const { txHost, ...library } = await nestCls(db, adapter, close)
+    const { txHost, ...library } = await startNestApplication(db, adapter, close)
     return {
       ...library,
       query: async (sql) => txHost.tx.$queryRawUnsafe(sql),
@@ -76,9 +78,9 @@ export const libraries: AmbientLibraries = {
 
   async 'nestjs-cls with Drizzle'(url) {
     const { TransactionalAdapterDrizzleOrm } = require('@nestjs-cls/transactional-adapter-drizzle-orm')
-    const { db, close } = await (await loadOrms()).Drizzle({ engine: engineOf(url), url })
+    const { db, close } = await (await loadOrms()).Drizzle({ engine: engineFromUrl(url), url })
     const adapter = new TransactionalAdapterDrizzleOrm({ drizzleInstanceToken: 'db' })
-    const { txHost, ...library } = await nestCls(db, adapter, close)
+    const { txHost, ...library } = await startNestApplication(db, adapter, close)
     return {
       ...library,
       query: async (sql) => (await txHost.tx.execute(sql)).rows,
@@ -102,7 +104,7 @@ export const libraries: AmbientLibraries = {
 
   async MikroORM(url, { mikroOrmTransactions }) {
     const options = { clientUrl: url, entities: [], discovery: { warnWhenNoEntities: false } }
-    const orm = await (engineOf(url) === 'mysql' ? MikroMysql.init(options) : MikroPostgres.init(options))
+    const orm = await (engineFromUrl(url) === 'mysql' ? MikroMysql.init(options) : MikroPostgres.init(options))
     const ambientTransactions = mikroOrmTransactions(orm.em)
     return {
       ambientTransactions,

@@ -1,4 +1,4 @@
-// Uses entities of the table `counters`, for what the guides say about TypeORM's `save` and MikroORM's identity map.
+// Uses entities of the table `counters` to test what the guides say about TypeORM's `save` and MikroORM's identity map.
 import { EntitySchema as MikroSchema } from '@mikro-orm/core'
 import { MikroORM } from '@mikro-orm/postgresql'
 import { DataSource, EntitySchema } from 'typeorm'
@@ -24,21 +24,23 @@ export const counters: Counters = {
       relations: { counters: { type: 'one-to-many', target: 'counters', inverseSide: 'panel', cascade: true } },
     })
     const db = await new DataSource({ type: 'mysql', url, entities: [Counter, Panel] }).initialize()
-    const changed = ids.map((id) => ({ id, n: 1 }))
+
+    const changedCounters = ids.map((id) => ({ id, n: 1 }))
     await db
       .transaction(async (tx) => {
         await admit(tx)
-        await (cascades ? tx.save(Panel, { id: 1, counters: changed }) : tx.save(Counter, changed))
+        await (cascades ? tx.save(Panel, { id: 1, counters: changedCounters }) : tx.save(Counter, changedCounters))
       })
       .finally(() => db.destroy())
   },
 
-  async readAgain(url, between, options) {
+  async readAgain(url, betweenReads, options) {
     const Counter = new MikroSchema<Counter>({ name: 'counters', properties: COLUMNS })
     const orm = await MikroORM.init({ entities: [Counter], clientUrl: url })
     const em = orm.em.fork()
+
     await em.findOneOrFail(Counter, 1)
-    await between()
+    await betweenReads()
     return em.transactional(async (tx) => (await tx.findOneOrFail(Counter, 1)).n, options).finally(() => orm.close())
   },
 }

@@ -1,4 +1,4 @@
-// The application's table, for drizzle-kit. It reads only the tables of its dialect.
+// The application's table in each dialect. drizzle-kit reads only the one for its configured dialect.
 import * as mysql from 'drizzle-orm/mysql-core'
 import * as postgres from 'drizzle-orm/pg-core'
 import * as sqlite from 'drizzle-orm/sqlite-core'

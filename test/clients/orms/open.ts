@@ -1,4 +1,5 @@
-// Opens each ORM on a database with the table `notes`. No transaction is cast, so compiling this file checks their types.
+// Opens each ORM on a database with the table `notes`. No transaction is cast, so compiling this file checks that
+// Holdfast accepts their types.
 import { createRequire } from 'node:module'
 import { type EntityManager, EntitySchema as MikroSchema } from '@mikro-orm/core'
 import { MikroORM as MikroSqlite } from '@mikro-orm/libsql'
@@ -37,24 +38,28 @@ import * as sqlite3 from './sqlite3.js'
 
 const require = createRequire(import.meta.url)
 const requirePrisma7 = createRequire(new URL('../prisma7/', import.meta.url))
-const LONG_MS = 180_000
+
+/** Long enough that Prisma does not time out while it connects or waits to begin a transaction. */
+const PRISMA_WAIT_MS = 180_000
 
 const nestedTransaction = <Work>(tx: { transaction(work: Work): Promise<unknown> }, work: Work) => tx.transaction(work)
 
 /** Some libraries take an undefined option as a value, so the option is left out. */
-const maxOf = (poolSize: number | undefined) => (poolSize === undefined ? {} : { max: poolSize })
+const poolSizeOption = (poolSize: number | undefined) => (poolSize === undefined ? {} : { max: poolSize })
 
-const prisma6 = (place: OrmOptions) =>
-  prisma(place, {
-    Client: place.engine === 'postgres' ? PrismaClient : require(`./node_modules/.prisma/${place.engine}`).PrismaClient,
+const openPrisma6 = (options: OrmOptions) =>
+  openPrisma(options, {
+    Client:
+      options.engine === 'postgres' ? PrismaClient : require(`./node_modules/.prisma/${options.engine}`).PrismaClient,
     PrismaPg,
     PrismaMariaDb,
   })
 
-const prisma7 = (place: OrmOptions) =>
-  prisma(place, {
-    Client: requirePrisma7(`./node_modules/.prisma/${place.engine === 'mysql' ? 'mysql' : 'postgresql'}`).PrismaClient,
-    ...requirePrisma7(place.engine === 'mysql' ? '@prisma/adapter-mariadb' : '@prisma/adapter-pg'),
+const openPrisma7 = (options: OrmOptions) =>
+  openPrisma(options, {
+    Client: requirePrisma7(`./node_modules/.prisma/${options.engine === 'mysql' ? 'mysql' : 'postgresql'}`)
+      .PrismaClient,
+    ...requirePrisma7(options.engine === 'mysql' ? '@prisma/adapter-mariadb' : '@prisma/adapter-pg'),
   })
 
 interface PrismaVersion {
@@ -63,7 +68,7 @@ interface PrismaVersion {
   readonly PrismaMariaDb: typeof PrismaMariaDb
 }
 
-function prisma(
+function openPrisma(
   { engine, url, poolSize, isUnguarded = engine === 'sqlite' }: OrmOptions,
   { Client, PrismaPg, PrismaMariaDb }: PrismaVersion,
 ): OpenedOrm {
@@ -76,14 +81,15 @@ function prisma(
         port: Number(port),
         user,
         database: pathname.slice(1),
-        connectTimeout: LONG_MS,
+        connectTimeout: PRISMA_WAIT_MS,
         connectionLimit: poolSize,
       }),
     sqlite: () => new PrismaLibSQL({ url: `file:${url}` }),
   }[engine]()
+
   const db = new Client({
     adapter: isUnguarded ? adapter : guardPrisma(adapter),
-    transactionOptions: { maxWait: LONG_MS, timeout: PRISMA_TIMEOUT_MS },
+    transactionOptions: { maxWait: PRISMA_WAIT_MS, timeout: PRISMA_TIMEOUT_MS },
   })
   return {
     db,
@@ -96,7 +102,7 @@ const pgNotes = pgCore.pgTable('notes', { id: pgCore.text() })
 const mysqlNotes = mysqlCore.mysqlTable('notes', { id: mysqlCore.text() })
 const sqliteNotes = sqliteCore.sqliteTable('notes', { id: sqliteCore.text() })
 
-function drizzle({ engine, url, poolSize }: OrmOptions): OpenedOrm {
+function openDrizzle({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   if (engine === 'postgres') {
     const db = drizzlePg({ connection: { connectionString: url, max: poolSize } })
     return {
@@ -106,6 +112,7 @@ function drizzle({ engine, url, poolSize }: OrmOptions): OpenedOrm {
       close: () => db.$client.end(),
     }
   }
+
   if (engine === 'mysql') {
     const pool = createPool({ uri: url, connectionLimit: poolSize }).promise()
     const db = drizzleMysql(pool)
@@ -116,6 +123,7 @@ function drizzle({ engine, url, poolSize }: OrmOptions): OpenedOrm {
       close: () => pool.end(),
     }
   }
+
   const db = drizzleLibsql(`file:${url}`)
   return {
     db,
@@ -124,7 +132,7 @@ function drizzle({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   }
 }
 
-function drizzleOnPostgresJs(client: postgres.Sql): OpenedOrm {
+function openDrizzleOnPostgresJs(client: postgres.Sql): OpenedOrm {
   const db = drizzlePostgresJs(client)
   return {
     db,
@@ -134,11 +142,11 @@ function drizzleOnPostgresJs(client: postgres.Sql): OpenedOrm {
   }
 }
 
-async function typeorm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOrm> {
+async function openTypeorm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOrm> {
   const Note = new EntitySchema<{ id: string }>({ name: 'notes', columns: { id: { type: 'varchar', primary: true } } })
-  const place =
+  const connection =
     engine === 'sqlite' ? ({ type: 'better-sqlite3', database: url } as const) : { type: engine, url, poolSize }
-  const db = await new DataSource({ ...place, entities: [Note] }).initialize()
+  const db = await new DataSource({ ...connection, entities: [Note] }).initialize()
   return {
     db,
     transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(Note, { id }))),
@@ -147,7 +155,7 @@ async function typeorm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOrm
   }
 }
 
-async function typeormQueryRunner({ url }: OrmOptions): Promise<OpenedOrm> {
+async function openTypeormQueryRunner({ url }: OrmOptions): Promise<OpenedOrm> {
   const db = await new DataSource({ type: 'postgres', url }).initialize()
   const runner = db.createQueryRunner()
   return {
@@ -167,11 +175,11 @@ async function typeormQueryRunner({ url }: OrmOptions): Promise<OpenedOrm> {
   }
 }
 
-function sequelize({ engine, url, poolSize }: OrmOptions): OpenedOrm {
+function openSequelize({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   const db =
     engine === 'sqlite'
       ? new Sequelize({ dialect: 'sqlite', dialectModule: sqlite3, storage: url, logging: false })
-      : new Sequelize(url, { logging: false, pool: maxOf(poolSize) })
+      : new Sequelize(url, { logging: false, pool: poolSizeOption(poolSize) })
   const Note = db.define('notes', { id: { type: STRING, primaryKey: true } }, { timestamps: false })
   return {
     db,
@@ -181,7 +189,7 @@ function sequelize({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   }
 }
 
-function kysely({ engine, url, poolSize }: OrmOptions): OpenedOrm {
+function openKysely({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   const dialect = {
     postgres: () =>
       new PostgresDialect({
@@ -192,6 +200,7 @@ function kysely({ engine, url, poolSize }: OrmOptions): OpenedOrm {
     mysql: () => new MysqlDialect({ pool: createPool({ uri: url, connectionLimit: poolSize }) }),
     sqlite: () => new SqliteDialect({ database: new Database(url) }),
   }[engine]()
+
   const plugins = [new CamelCasePlugin(), new ParseJSONResultsPlugin()]
   const db = new Kysely<{ notes: { id: string } }>({ dialect, plugins })
   return {
@@ -208,7 +217,7 @@ function openKnex({ engine, url, poolSize }: OrmOptions): OpenedOrm {
     client,
     connection: engine === 'sqlite' ? { filename: url } : url,
     useNullAsDefault: true,
-    pool: maxOf(poolSize),
+    pool: poolSizeOption(poolSize),
   })
   return {
     db,
@@ -218,12 +227,12 @@ function openKnex({ engine, url, poolSize }: OrmOptions): OpenedOrm {
   }
 }
 
-async function mikroOrm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOrm> {
+async function openMikroOrm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOrm> {
   const Note = new MikroSchema<{ id: string }>({ name: 'notes', properties: { id: { type: 'string', primary: true } } })
   const entities = [Note]
   const db = await {
-    postgres: () => MikroPostgres.init({ entities, clientUrl: url, pool: maxOf(poolSize) }),
-    mysql: () => MikroMysql.init({ entities, clientUrl: url, pool: maxOf(poolSize) }),
+    postgres: () => MikroPostgres.init({ entities, clientUrl: url, pool: poolSizeOption(poolSize) }),
+    mysql: () => MikroMysql.init({ entities, clientUrl: url, pool: poolSizeOption(poolSize) }),
     sqlite: () => MikroSqlite.init({ entities, dbName: url }),
   }[engine]()
   return {
@@ -235,40 +244,40 @@ async function mikroOrm({ engine, url, poolSize }: OrmOptions): Promise<OpenedOr
 }
 
 export const openers: OrmOpeners = {
-  Prisma: prisma6,
-  'Prisma 7': prisma7,
+  Prisma: openPrisma6,
+  'Prisma 7': openPrisma7,
   // Few test files use the newest majors, so these are imported on demand.
-  'Prisma 8': async (place) => (await import('../latest/prisma8.js')).open(place),
-  'Drizzle 1': async (place) => (await import('../latest/drizzle1.js')).open(place),
-  'Drizzle 1 on postgres.js': async (place) => (await import('../latest/drizzle1.js')).openOnPostgresJs(place),
+  'Prisma 8': async (options) => (await import('../latest/prisma8.js')).open(options),
+  'Drizzle 1': async (options) => (await import('../latest/drizzle1.js')).open(options),
+  'Drizzle 1 on postgres.js': async (options) => (await import('../latest/drizzle1.js')).openOnPostgresJs(options),
   synchronousDrizzle1: async (path) => (await import('../latest/drizzle1.js')).openSynchronously(path),
-  Drizzle: drizzle,
-  'Drizzle on postgres.js': ({ url, poolSize }) => drizzleOnPostgresJs(postgres(url, maxOf(poolSize))),
+  Drizzle: openDrizzle,
+  'Drizzle on postgres.js': ({ url, poolSize }) => openDrizzleOnPostgresJs(postgres(url, poolSizeOption(poolSize))),
   // Drizzle's types come from the package named postgres, which is version 3 here.
   'Drizzle on postgres.js 4': ({ url, poolSize }) =>
-    drizzleOnPostgresJs(postgres4(url, maxOf(poolSize)) as unknown as postgres.Sql),
-  TypeORM: typeorm,
-  'TypeORM with a QueryRunner': typeormQueryRunner,
-  Sequelize: sequelize,
-  Kysely: kysely,
+    openDrizzleOnPostgresJs(postgres4(url, poolSizeOption(poolSize)) as unknown as postgres.Sql),
+  TypeORM: openTypeorm,
+  'TypeORM with a QueryRunner': openTypeormQueryRunner,
+  Sequelize: openSequelize,
+  Kysely: openKysely,
   Knex: openKnex,
-  MikroORM: mikroOrm,
-  prismaWithTenant(place) {
-    const { db, close } = prisma6(place)
-    const plain = db as PrismaClient
-    const extended = plain.$extends({
+  MikroORM: openMikroOrm,
+  prismaWithTenant(options) {
+    const { db, close } = openPrisma6(options)
+    const plainClient = db as PrismaClient
+    const extendedClient = plainClient.$extends({
       query: {
         async $allOperations({ args, query }) {
-          const setTenant = plain.$executeRawUnsafe(
-            place.engine === 'mysql' ? 'set @tenant = 7' : 'set local app.tenant = 7',
+          const setTenant = plainClient.$executeRawUnsafe(
+            options.engine === 'mysql' ? 'set @tenant = 7' : 'set local app.tenant = 7',
           )
-          return (await plain.$transaction([setTenant, query(args) as typeof setTenant]))[1]
+          return (await plainClient.$transaction([setTenant, query(args) as typeof setTenant]))[1]
         },
       },
     })
     return {
-      db: extended,
-      transaction: (work) => extended.$transaction((tx) => work(tx, (id) => tx.notes.create({ data: { id } }))),
+      db: extendedClient,
+      transaction: (work) => extendedClient.$transaction((tx) => work(tx, (id) => tx.notes.create({ data: { id } }))),
       close,
     }
   },
@@ -278,6 +287,7 @@ export const openers: OrmOpeners = {
       const write = (id: string) => db.insert(pgNotes).values({ id })
       return { write, transaction: (work) => db.transaction((tx) => work(tx, write)) }
     }
+
     const db = drizzleMysql({ client: connection as PoolConnection })
     const write = (id: string) => db.insert(mysqlNotes).values({ id })
     return { write, transaction: (work) => db.transaction((tx) => work(tx, write)) }

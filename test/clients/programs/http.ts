@@ -1,4 +1,5 @@
-// Compiled, not run: idempotency keys and fenced requests in the web frameworks that the guide names, by their own types.
+// Compiled, not run. Checks that the idempotency middleware and fenced requests fit the types of each web framework
+// that the guide names.
 import type { DatabaseSync } from 'node:sqlite'
 import express from 'express'
 import fastify from 'fastify'
@@ -20,17 +21,17 @@ import { Hono } from 'hono'
 
 const records = memoryRecords()
 
-export function ofExpress(): void {
+export function withExpress(): void {
   const app = express()
   app.use('/payments', express.json(), expressIdempotent(records, { scope: (req) => String(req.headers['x-tenant']) }))
 }
 
-export function ofFastify(): void {
+export function withFastify(): void {
   const hooks = fastifyIdempotent(records, { scope: (request) => String(request.headers['x-tenant']) })
   fastify().post('/payments', { ...hooks }, async (request, reply) => reply.code(201).send(fastifyRun(request)?.key))
 }
 
-export function ofHono(): void {
+export function withHono(): void {
   const app = new Hono<{ Variables: { run: RunInfo } }>()
   app.use('/payments', honoIdempotent(records, { scope: (c) => c.req.raw.headers.get('x-tenant') ?? 'anonymous' }))
   app.post('/payments', async (c) => c.json(c.get('run').key, 201))
@@ -38,7 +39,7 @@ export function ofHono(): void {
 
 export const handler = idempotent(records, { scope: () => 'all' })(async (_request, run) => Response.json(run?.key))
 
-export function guarded(lease: Lease, db: DatabaseSync): (request: Request) => Promise<Response> {
+export function withFencedRequests(lease: Lease, db: DatabaseSync): (request: Request) => Promise<Response> {
   void fencedFetch(lease)('https://billing.example/invoices/42', { method: 'PUT' })
   const admit = (grant: Grant) => sqliteFence().admit(db, grant)
   return fenced({ key: () => 'invoice:42', admit })(async (_request, grant) => Response.json({ token: grant?.token }))
@@ -47,21 +48,22 @@ export function guarded(lease: Lease, db: DatabaseSync): (request: Request) => P
 /** A route with the signature that Next.js checks: its own request, and then its context. */
 type NextRequest = Request & { nextUrl: URL }
 type Context = { params: Promise<{ id: string }> }
-const handle = idempotent(records, { scope: () => 'all' })
-export const POST: (request: NextRequest, context: Context) => Promise<Response> = handle(
+const makeIdempotent = idempotent(records, { scope: () => 'all' })
+export const POST: (request: NextRequest, context: Context) => Promise<Response> = makeIdempotent(
   async (request: NextRequest, run, { params }: Context) => Response.json([request.nextUrl, run?.key, await params]),
 )
 
 /** Code that knows only the handler's first two arguments. */
-export function withTwoArguments(plain: IdempotentHandler, request: Request): Promise<Response>[] {
-  const unprotected: typeof handle = (inner: IdempotentHandler) => async (request: Request) => inner(request, undefined)
-  const derived: Parameters<typeof handle>[0] = (request, run) => plain(request, run)
+export function withTwoArguments(plainHandler: IdempotentHandler, request: Request): Promise<Response>[] {
+  const unprotected: typeof makeIdempotent = (inner: IdempotentHandler) => async (request: Request) =>
+    inner(request, undefined)
+  const derived: Parameters<typeof makeIdempotent>[0] = (request, run) => plainHandler(request, run)
   const guard = fenced({ key: () => 'invoice:42', admit() {} })
-  const routes: ReturnType<typeof handle>[] = [
-    handle((...args) => plain(...args)),
-    guard(handle(async (request, run) => plain(request, run))),
+  const routes: ReturnType<typeof makeIdempotent>[] = [
+    makeIdempotent((...args) => plainHandler(...args)),
+    guard(makeIdempotent(async (request, run) => plainHandler(request, run))),
     unprotected(derived),
-    ...[plain].map(handle),
+    ...[plainHandler].map(makeIdempotent),
   ]
-  return [guard(handle(plain))(request), ...routes.map((route) => route(request))]
+  return [guard(makeIdempotent(plainHandler))(request), ...routes.map((route) => route(request))]
 }

@@ -1,4 +1,5 @@
-// Compiled, not run: the Kubernetes client by its own types. It is made of ES modules, so not for TypeScript 5.4 in CommonJS.
+// Compiled, not run. Checks that the store accepts the types of the Kubernetes client. That package has only ES
+// modules, so TypeScript 5.4 cannot compile this file as CommonJS.
 import { CoordinationV1Api, KubeConfig, Watch } from '@kubernetes/client-node'
 import { createLeases } from 'holdfast'
 import { kubernetesStore } from 'holdfast/kubernetes'

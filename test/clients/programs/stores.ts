@@ -1,4 +1,5 @@
-// Compiled, not run: every store, fence and set of records takes the clients that its page names, by their own types.
+// Compiled, not run. Checks that every store, fence and idempotency record store accepts the types of the clients that
+// its page names.
 import { DatabaseSync as NodeSqlite } from 'node:sqlite'
 import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
@@ -27,7 +28,7 @@ import { createClient, createCluster, createSentinel } from 'redis'
 
 const options = { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }
 
-export function sqlite(grant: Grant): void {
+export function withSqlite(grant: Grant): void {
   const path = 'leases.db'
   for (const Database of [NodeSqlite, DatabaseSync, BetterSqlite3, Libsql]) sqliteStore({ path, Database })
   sqliteStore({ path, Database: NodeSqlite })
@@ -35,17 +36,19 @@ export function sqlite(grant: Grant): void {
   sqliteStore({ path, Database: BetterSqlite3 })
   sqliteStore({ path, Database: Libsql })
   sqliteRecords({ path, Database: BetterSqlite3 })
+
   for (const db of [new NodeSqlite(path), new DatabaseSync(path), new BetterSqlite3(path), new Libsql(path)]) {
     sqliteFence().admit(db, grant)
     onceInTransaction(db, sqliteTransactionRecords(), options, () => 1)
   }
+
   // @ts-expect-error an instance is not the class
   sqliteStore({ path, Database: new Libsql(path) })
-  // @ts-expect-error a grant has a token
+  // @ts-expect-error a grant must have a token
   sqliteFence().admit(new Libsql(path), { key: 'k', claim: 'c', holder: 'h' })
 }
 
-export async function ofPostgres(grant: Grant): Promise<void> {
+export async function withPostgres(grant: Grant): Promise<void> {
   const pool = new pg.Pool()
   const sql = postgres()
   createLeases({ store: postgresStore(pool) })
@@ -56,30 +59,33 @@ export async function ofPostgres(grant: Grant): Promise<void> {
   await once(postgresRecords(sql), options, async () => 1)
 }
 
-export async function mysql(grant: Grant): Promise<void> {
+export async function withMysql(grant: Grant): Promise<void> {
   const pool = createPool({})
   createLeases({ store: mysqlStore(pool) })
   await mysqlFence().admit(await pool.getConnection(), grant)
   await once(mysqlRecords(pool), options, async () => 1)
 }
 
-export async function mongodb(grant: Grant): Promise<void> {
+export async function withMongodb(grant: Grant): Promise<void> {
   const client = new MongoClient('mongodb://localhost')
-  const [db, session] = [client.db('shop'), client.startSession()]
+  const db = client.db('shop')
+  const session = client.startSession()
   const Price = mongoose.model('Price', new mongoose.Schema({ fence: Number }))
-  for (const either of [db, mongoose.connection]) createLeases({ store: mongodbStore(either) })
+
+  for (const database of [db, mongoose.connection]) createLeases({ store: mongodbStore(database) })
   await mongodbFence(db).transaction(grant, (session) => db.collection('prices').deleteMany({}, { session }))
   await mongodbFence(mongoose.connection).transaction(grant, (session) => Price.deleteMany({}, { session }))
   await mongodbFence(db).admit(session, grant)
   for (const prices of [Price, db.collection('prices')]) await mongodbFence(db).updateOne(prices, grant, {}, {})
   await onceInTransaction(session, mongodbRecords(db), options, async () => 1)
+
   // @ts-expect-error a client is not a database
   mongodbStore(client)
   // @ts-expect-error Mongoose is not its connection
   mongodbStore(mongoose)
 }
 
-export async function redis(grant: Grant): Promise<void> {
+export async function withRedis(grant: Grant): Promise<void> {
   const client = createClient()
   for (const store of [redisStore(new Redis()), redisStore(new Cluster([])), redisStore(client)])
     createLeases({ store })
@@ -90,7 +96,7 @@ export async function redis(grant: Grant): Promise<void> {
   await once(redisRecords(client), options, async () => 1)
 }
 
-export async function others(): Promise<void> {
+export async function withEtcdNatsAndKubernetes(): Promise<void> {
   createLeases({ store: etcdStore({ endpoints: ['http://127.0.0.1:2379'] }) })
   etcdFence({ endpoints: ['http://127.0.0.1:2379'] })
   createLeases({ store: natsStore(await new Kvm(await connect()).create('leases')) })

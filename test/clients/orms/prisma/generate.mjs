@@ -4,9 +4,11 @@ import { copyFileSync, existsSync, readFileSync } from 'node:fs'
 import { OFFLINE } from './environment.mjs'
 
 for (const provider of process.argv.slice(2)) {
-  const [schema, generated] = [`prisma/${provider}.prisma`, `node_modules/.prisma/${provider}.prisma`]
-  if (existsSync(generated) && readFileSync(generated).equals(readFileSync(schema))) continue
+  const schema = `prisma/${provider}.prisma`
+  const lastGeneratedSchema = `node_modules/.prisma/${provider}.prisma`
+  if (existsSync(lastGeneratedSchema) && readFileSync(lastGeneratedSchema).equals(readFileSync(schema))) continue
+
   const args = ['generate', '--no-hints', '--schema', schema]
   execFileSync('node_modules/.bin/prisma', args, { env: { ...process.env, ...OFFLINE }, stdio: 'inherit' })
-  copyFileSync(schema, generated)
+  copyFileSync(schema, lastGeneratedSchema)
 }

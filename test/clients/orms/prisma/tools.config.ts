@@ -4,16 +4,16 @@ import { PrismaPg } from '@prisma/adapter-pg'
 import pg from 'pg'
 import { defineConfig } from 'prisma/config'
 
-const TEXT = 25
-const NAME = 19
-const CHAR = 18
+const TEXT_OID = 25
+const NAME_OID = 19
+const CHAR_OID = 18
 
-/** The adapter refuses two types of Postgres's catalogs, which the tools read. This client reports them as text. */
+/** The adapter rejects two types of Postgres's catalogs, which the tools read. This client reports them as text. */
 class Client extends pg.Client {
   constructor(config: pg.ClientConfig) {
     super(config)
     this.connection.on('rowDescription', ({ fields }: { fields: pg.FieldDef[] }) => {
-      for (const field of fields) if ([NAME, CHAR].includes(field.dataTypeID)) field.dataTypeID = TEXT
+      for (const field of fields) if ([NAME_OID, CHAR_OID].includes(field.dataTypeID)) field.dataTypeID = TEXT_OID
     })
   }
 }
@@ -22,7 +22,7 @@ const { hostname: host, port, username: user, pathname, protocol, href } = new U
 const isSqlite = protocol === 'file:'
 
 // The engine drops its shadow database without closing its connection to it.
-const pool = { Client, idleTimeoutMillis: 100 }
+const poolOptions = { Client, idleTimeoutMillis: 100 }
 
 export default defineConfig({
   experimental: { adapter: true, externalTables: true },
@@ -33,5 +33,5 @@ export default defineConfig({
   adapter: async () =>
     isSqlite
       ? new PrismaLibSQL({ url: href })
-      : new PrismaPg({ host, port: Number(port), user, database: pathname.slice(1), ...pool }),
+      : new PrismaPg({ host, port: Number(port), user, database: pathname.slice(1), ...poolOptions }),
 })
