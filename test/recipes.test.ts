@@ -16,6 +16,7 @@ import { PostgresServer } from './servers/postgres.js'
 import { waitUntil } from './servers/waiting.js'
 
 const PAGE = 'docs/guides/recipes.md'
+const HOUR_MS = 3_600_000
 
 /** An application that uses `oauth.mjs`. It answers each message, a tenant's name, with that tenant's token. */
 const WORKER_PROGRAM = `
@@ -253,12 +254,18 @@ describe('the OAuth recipe', () => {
 
       const token = worker.accessToken()
       const respond = await tenant.waitForRefresh()
+      const respondedAtMs = Date.now()
       respond({ refresh_token: emptyValue, expires_in: emptyValue })
 
       expect(await token).toBe('access-1')
       expect(await worker.accessToken()).toBe('access-1')
       expect(await tenant.readSavedRefreshToken()).toBe('refresh-0')
       expect(tenant.usedRefreshTokens).toEqual(['refresh-0'])
+
+      const [row] = await postgres.sql('select expires_at from oauth_tokens where tenant = $1', [tenant.name])
+      const expiresAtMs = Number(row?.expires_at)
+      expect(expiresAtMs).toBeGreaterThanOrEqual(respondedAtMs + HOUR_MS)
+      expect(expiresAtMs).toBeLessThanOrEqual(Date.now() + HOUR_MS)
     },
   )
 
