@@ -1,4 +1,4 @@
-// Opens the supported client libraries on an address.
+// Connects to Postgres with each supported client library, so that a test can run once for each of them.
 import pg from 'pg'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
@@ -12,9 +12,11 @@ export interface ConnectedClient {
 
 export interface ClientKind {
   readonly name: string
+  /** `max` is the size of the connection pool. */
   open(url: string, max?: number): ConnectedClient
 }
 
+/** The pool ignores errors of idle connections, which would otherwise crash the test process. */
 export const createPgPool = (url: string, options: pg.PoolConfig = {}): pg.Pool => {
   const pool = new pg.Pool({ connectionString: url, ...options })
   pool.on('error', () => {})
@@ -46,7 +48,7 @@ export const clientKinds: readonly ClientKind[] = [
 ]
 
 export function getClientKind(name: 'pg' | 'postgres.js'): ClientKind {
-  const kind = clientKinds.find((one) => one.name === name)
+  const kind = clientKinds.find((candidate) => candidate.name === name)
   if (kind === undefined) throw new Error(`no client ${name}`)
   return kind
 }

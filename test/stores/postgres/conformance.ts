@@ -6,42 +6,45 @@ import { realSleep } from '../../servers/waiting.js'
 import { defineServerConformanceTests } from '../../testing/conformance/on-server.js'
 import type { ConnectedClient } from './clients.js'
 
-const SIDE_BY_SIDE = 40
+const CONCURRENT_CASES = 40
 
 export function defineConformanceTests<Servers>(
   name: string,
   servers: { start(): Promise<Servers>; stop(servers: Servers): Promise<void> },
   connect: (servers: Servers) => ConnectedClient,
 ): void {
-  vi.setConfig({ maxConcurrency: SIDE_BY_SIDE })
+  vi.setConfig({ maxConcurrency: CONCURRENT_CASES })
   describe(name, () => {
-    let running: Servers
+    let runningServers: Servers
     let connected: ConnectedClient
-    const tables = Array.from({ length: SIDE_BY_SIDE }, (_, n) => `case_${n}`)
+    const freeTables = Array.from({ length: CONCURRENT_CASES }, (_, n) => `case_${n}`)
+
     beforeAll(async () => {
-      running = await servers.start()
-      connected = connect(running)
-      for (const table of tables) await postgresStore(connected.client, { table }).install()
+      runningServers = await servers.start()
+      connected = connect(runningServers)
+      for (const table of freeTables) await postgresStore(connected.client, { table }).install()
     })
     afterAll(async () => {
       await connected?.close()
-      if (running !== undefined) await servers.stop(running)
+      if (runningServers !== undefined) await servers.stop(runningServers)
     })
+
     defineServerConformanceTests({
       name,
       create() {
-        const table = tables.pop()
-        if (table === undefined) throw new Error('more cases side by side than tables')
-        const own = { ...connected.options, table }
-        const store = postgresStore(connected.client, own)
+        const table = freeTables.pop()
+        if (table === undefined) throw new Error('more concurrent cases than tables')
+
+        const options = { ...connected.options, table }
+        const store = postgresStore(connected.client, options)
         return {
           store,
-          open: () => postgresStore(connected.client, own),
+          open: () => postgresStore(connected.client, options),
           passMs: realSleep,
-          // Some cases leave only half a ttl for a call, which must be enough on a busy machine.
+          // Some cases leave only half a TTL for a call, which must be enough on a busy machine.
           ttlMs: 4_000,
           prune: () => store.prune({ olderThanMs: 0 }),
-          close: () => tables.push(table),
+          close: () => freeTables.push(table),
         }
       },
       complete: true,

@@ -9,9 +9,9 @@ import { createPgPool } from './clients.js'
 
 export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
-let names = 0
+let nameCount = 0
 /** A name that no other test of this process uses. */
-export const uniqueName = (what = 'key') => `${what}_${++names}`
+export const uniqueName = (prefix = 'key') => `${prefix}_${++nameCount}`
 
 /** The error with which a promise rejects; undefined if it resolves. */
 export const captureError = (promise: Promise<unknown>): Promise<unknown> =>
@@ -27,15 +27,16 @@ export const waitForIdlePool = (pool: pg.Pool): Promise<unknown> =>
 /** A server for the tests of one `describe`, and everything that they open on it. */
 export class PostgresFixture {
   #server: PostgresServer | undefined
-  readonly #closing: (() => unknown)[] = []
+  readonly #cleanups: (() => unknown)[] = []
 
+  /** Starts a server before the tests of the current file or `describe`, and stops it after them. */
   static forSuite(options: ServerOptions = {}): PostgresFixture {
-    const bench = new PostgresFixture()
+    const fixture = new PostgresFixture()
     beforeAll(async () => {
-      bench.#server = await PostgresServer.start(options)
+      fixture.#server = await PostgresServer.start(options)
     })
-    afterAll(() => bench.close())
-    return bench
+    afterAll(() => fixture.close())
+    return fixture
   }
 
   get server(): PostgresServer {
@@ -43,23 +44,22 @@ export class PostgresFixture {
     return this.#server
   }
 
-  /** Closes something after the tests. */
-  closeAfterSuite<T extends { close(): unknown }>(thing: T): T {
-    this.#closing.push(() => thing.close())
-    return thing
+  closeAfterSuite<T extends { close(): unknown }>(resource: T): T {
+    this.#cleanups.push(() => resource.close())
+    return resource
   }
 
   createPool(options: pg.PoolConfig = {}, url = this.server.url): pg.Pool {
     const pool = createPgPool(url, options)
-    this.#closing.push(() => pool.end())
+    this.#cleanups.push(() => pool.end())
     return pool
   }
 
-  /** A single connection. */
+  /** Opens a single connection, which stays open until the suite ends. */
   async connect(): Promise<pg.PoolClient> {
     const session = await this.createPool({ max: 1 }).connect()
     session.on('error', () => {})
-    this.#closing.push(() => session.release(true))
+    this.#cleanups.push(() => session.release(true))
     return session
   }
 
@@ -80,7 +80,7 @@ export class PostgresFixture {
   }
 
   async close(): Promise<void> {
-    for (const close of this.#closing.reverse()) await close()
+    for (const close of this.#cleanups.reverse()) await close()
     await this.#server?.stop()
   }
 }

@@ -1,4 +1,5 @@
-// Processes that make one call each keep the tables of leases and records small.
+// Pruning keeps the tables of leases and idempotency records small, even if each process makes only one call. The
+// statements on the records table also stay cheap when it is large.
 import type pg from 'pg'
 import { expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
@@ -6,33 +7,35 @@ import { postgresRecords, postgresStore } from '../../../src/stores/postgres/ind
 import { createPgPool } from './clients.js'
 import { acquireOrThrow, PostgresFixture, uniqueName } from './harness.js'
 
-const bench = PostgresFixture.forSuite()
-const OLD = 1_000
+const fixture = PostgresFixture.forSuite()
+const EXPIRED_ROWS = 1_000
 
-const addOldRecords = (table: string, rows = OLD) =>
-  bench.server.sql(`insert into ${table} select 'old-' || n, 2, 'same', 'c', 'h', n, 1, false, 0, 1, '1'
-    from generate_series(1, ${rows}) n`)
+/** The tenth column, `keep_us`, is the time until which a record is kept. 1 is long past. */
+const insertExpiredRecords = (table: string, rowCount = EXPIRED_ROWS) =>
+  fixture.server.sql(`insert into ${table} select 'old-' || n, 2, 'same', 'c', 'h', n, 1, false, 0, 1, '1'
+    from generate_series(1, ${rowCount}) n`)
 
-const count = async (table: string, prefix: string) =>
-  (await bench.server.sql(`select 1 from ${table} where key like '${prefix}%'`)).length
+const countKeys = async (table: string, prefix: string) =>
+  (await fixture.server.sql(`select 1 from ${table} where key like '${prefix}%'`)).length
 
 interface Feature {
-  fill(table: string): Promise<unknown>
-  /** The whole life of a process. */
+  /** Creates the table with expired rows, whose keys start with `old-`. */
+  createTable(table: string): Promise<unknown>
+  /** Does everything that a short-lived process does: opens a store, makes one call, and closes the store. */
   callOnce(pool: pg.Pool, table: string, key: string): Promise<void>
 }
 
-async function fillRecords(table: string, rows = OLD): Promise<void> {
-  await postgresRecords(bench.createPool(), { table }).install()
-  await addOldRecords(table, rows)
+async function createRecordsTable(table: string, expiredRows = EXPIRED_ROWS): Promise<void> {
+  await postgresRecords(fixture.createPool(), { table }).install()
+  await insertExpiredRecords(table, expiredRows)
 }
 
 const FEATURES: Record<string, Feature> = {
   acquire: {
-    async fill(table) {
-      await bench.createStore({ table }).install()
-      await bench.server.sql(
-        `insert into ${table} (key, token) select 'old-' || n, n from generate_series(1, ${OLD}) n`,
+    async createTable(table) {
+      await fixture.createStore({ table }).install()
+      await fixture.server.sql(
+        `insert into ${table} (key, token) select 'old-' || n, n from generate_series(1, ${EXPIRED_ROWS}) n`,
       )
     },
     async callOnce(pool, table, key) {
@@ -42,7 +45,7 @@ const FEATURES: Record<string, Feature> = {
     },
   },
   once: {
-    fill: fillRecords,
+    createTable: createRecordsTable,
     async callOnce(pool, table, key) {
       const records = postgresRecords(pool, { table, migrate: false })
       await once(records, { key, fingerprint: 'same' }, () => 1)
@@ -50,7 +53,7 @@ const FEATURES: Record<string, Feature> = {
     },
   },
   onceInTransaction: {
-    fill: fillRecords,
+    createTable: createRecordsTable,
     async callOnce(pool, table, key) {
       const records = postgresRecords(pool, { table, migrate: false })
       const tx = await pool.connect()
@@ -64,31 +67,35 @@ const FEATURES: Record<string, Feature> = {
 }
 
 it.each(Object.entries(FEATURES))(
-  'processes with one %s each delete old rows, and keep the others',
+  'at most 80 processes that each call %s once delete nine in ten expired rows, and no live row',
   async (_, feature) => {
     const table = uniqueName('short')
-    await feature.fill(table)
-    let starts = 0
-    for (; starts < 80 && (await count(table, 'old-')) > OLD / 10; starts++) {
-      const pool = createPgPool(bench.server.url, { max: 1 })
-      await feature.callOnce(pool, table, `new-${starts}`)
+    await feature.createTable(table)
+
+    let processCount = 0
+    for (; processCount < 80 && (await countKeys(table, 'old-')) > EXPIRED_ROWS / 10; processCount++) {
+      const pool = createPgPool(fixture.server.url, { max: 1 })
+      await feature.callOnce(pool, table, `new-${processCount}`)
       await pool.end()
     }
-    expect(await count(table, 'old-')).toBeLessThanOrEqual(OLD / 10)
-    expect(await count(table, 'new-')).toBe(starts)
+
+    expect(await countKeys(table, 'old-')).toBeLessThanOrEqual(EXPIRED_ROWS / 10)
+    expect(await countKeys(table, 'new-')).toBe(processCount)
   },
 )
 
-it('a pass over a big table of records deletes a bounded number of rows, and reads no more than a sample', async () => {
+it('a pruning pass over a large records table deletes a bounded number of rows, and reads only a sample', async () => {
   const table = uniqueName('big')
-  await fillRecords(table, 50_000)
-  const pool = bench.createPool({ max: 1 })
-  // The statistics of an open transaction are exact.
+  await createRecordsTable(table, 50_000)
+  const pool = fixture.createPool({ max: 1 })
+
+  // The pass runs in a transaction on the pool's only connection, because an open transaction has exact statistics.
   await pool.query('begin')
   await FEATURES.once?.callOnce(pool, table, 'new')
   const { rows } = await pool.query(`select n_tup_del::int as deleted, (seq_tup_read + idx_tup_fetch)::int as read
     from pg_stat_xact_user_tables where relname = '${table}'`)
   await pool.query('rollback')
+
   expect(rows[0].deleted).toBeGreaterThan(0)
   expect(rows[0].deleted).toBeLessThanOrEqual(100)
   expect(rows[0].read).toBeLessThan(5_000)
@@ -96,37 +103,50 @@ it('a pass over a big table of records deletes a bounded number of rows, and rea
 
 it('pruning skips a record that a transaction has locked', async () => {
   const table = uniqueName('locked')
-  await fillRecords(table)
-  const locker = await bench.connect()
+  await createRecordsTable(table)
+  const locker = await fixture.connect()
   await locker.query(`begin; select from ${table} where key = 'old-1' for update`)
-  expect(await postgresRecords(bench.createPool(), { table }).prune()).toBe(OLD - 1)
+
+  expect(await postgresRecords(fixture.createPool(), { table }).prune()).toBe(EXPIRED_ROWS - 1)
+
   await locker.query('rollback')
 })
 
-it.each([0, 1, 30])('records that were analyzed with %i rows use the index after the table has grown', async (size) => {
-  const [table, pool] = [uniqueName('grown'), bench.createPool({ max: 1 })]
-  const records = bench.closeAfterSuite(postgresRecords(pool, { table }))
-  const addLive = (count: number) =>
-    pool.query(`insert into ${table} select md5(random()::text), 2, 'same', 'c', 'h', n, 1, false, 0, 2 ^ 52, '1'
+it.each([0, 1, 30])(
+  'statements that were planned for a records table of %i rows do not scan it after it has grown',
+  async (initialRows) => {
+    const table = uniqueName('grown')
+    const pool = fixture.createPool({ max: 1 })
+    const records = fixture.closeAfterSuite(postgresRecords(pool, { table }))
+    const insertLiveRecords = (count: number) =>
+      pool.query(`insert into ${table} select md5(random()::text), 2, 'same', 'c', 'h', n, 1, false, 0, 2 ^ 52, '1'
       from generate_series(1, ${count}) n`)
-  const run = (key: string) => once(records, { key, fingerprint: 'same' }, () => 1)
-  async function useEachStatement(): Promise<void> {
-    const [key, ...batch] = [uniqueName(), uniqueName(), uniqueName(), uniqueName(), uniqueName()] as const
-    for (const _ of ['first run', 'repeat']) await run(key).then(() => Promise.all(batch.map(run)))
-    await records.inspect(key)
-    await records.extend({ key, claim: 'other' }, 1_000, 1_000)
-    await records.finish({ key, claim: 'other' }, { is: 'forgotten' }, 1_000)
-  }
-  const scanned = async (): Promise<number> =>
-    (await pool.query(`select seq_tup_read::int as n from pg_stat_xact_user_tables where relname = '${table}'`)).rows[0]
-      .n
-  await records.install()
-  await addLive(size)
-  await pool.query(`analyze ${table}; set plan_cache_mode = force_generic_plan; begin`)
-  await useEachStatement()
-  await addLive(10_000)
-  const before = await scanned()
-  await useEachStatement()
-  expect((await scanned()) - before).toBeLessThan(10_000)
-  await pool.query('rollback')
-})
+    const runOnce = (key: string) => once(records, { key, fingerprint: 'same' }, () => 1)
+
+    async function useEachStatement(): Promise<void> {
+      const [key, ...batchKeys] = [uniqueName(), uniqueName(), uniqueName(), uniqueName(), uniqueName()] as const
+      for (const _ of ['first run', 'repeat']) await runOnce(key).then(() => Promise.all(batchKeys.map(runOnce)))
+      await records.inspect(key)
+      await records.extend({ key, claim: 'other' }, 1_000, 1_000)
+      await records.finish({ key, claim: 'other' }, { is: 'forgotten' }, 1_000)
+    }
+
+    const countScannedRows = async (): Promise<number> =>
+      (await pool.query(`select seq_tup_read::int as n from pg_stat_xact_user_tables where relname = '${table}'`))
+        .rows[0].n
+
+    // With generic plans, the connection keeps the plans that it makes while the table is small.
+    await records.install()
+    await insertLiveRecords(initialRows)
+    await pool.query(`analyze ${table}; set plan_cache_mode = force_generic_plan; begin`)
+    await useEachStatement()
+
+    await insertLiveRecords(10_000)
+    const scannedBefore = await countScannedRows()
+    await useEachStatement()
+
+    // A single sequential scan would read all 10,000 rows.
+    expect((await countScannedRows()) - scannedBefore).toBeLessThan(10_000)
+    await pool.query('rollback')
+  },
+)

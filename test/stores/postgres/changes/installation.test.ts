@@ -1,4 +1,8 @@
-// Migrations, locks and privileges around a change log in Postgres: writes go on, and the follower notices gaps.
+// Migrations, locks and privileges can damage a change log in Postgres. The application's writes must still succeed,
+// and the follower must notice the changes that it has missed.
+//
+// Triggers record changes in the inbox table, `holdfast_changes`, from which they move to `holdfast_changes_log`.
+// `inspect().isBlind` is true while changes are not being recorded.
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
@@ -12,41 +16,46 @@ import { captureWarnings } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { createPgPool } from '../clients.js'
 
-const newWorld = useServers()
+const createFixture = useServers()
 
-async function following({ pool, load }: CacheFixture, options: PostgresChangesOptions = {}) {
+/** Follows the table `items` with a new cache, in which the items 1 and 2 are cached. */
+async function followItems({ pool, load }: CacheFixture, options: PostgresChangesOptions = {}) {
   const cache = openCacheWithRepairControl()
   const items = cache.namespace('items', { ...NO_EXPIRY, load })
-  const rows: ChangedRow[] = []
-  const handlers = { items: (row: ChangedRow) => rows.push(row) && items.invalidate(row.id) }
-  const follow = () => cache.follow(postgresChanges(pool, options), handlers)
-  const until = (id: number, n?: number) => waitUntil(`item ${id} is ${n}`, async () => (await items.get(id)) === n)
-  const follower = await follow()
+  const handledRows: ChangedRow[] = []
+  const handlers = { items: (row: ChangedRow) => handledRows.push(row) && items.invalidate(row.id) }
+  const startFollower = () => cache.follow(postgresChanges(pool, options), handlers)
+  const waitForItem = (id: number, value?: number) =>
+    waitUntil(`item ${id} is ${value}`, async () => (await items.get(id)) === value)
+
+  const follower = await startFollower()
   await items.getMany([1, 2])
-  return { cache, items, rows, follower, follow, until }
+  return { cache, items, handledRows, follower, startFollower, waitForItem }
 }
 
 const openLog = ({ pool }: CacheFixture, options: PostgresChangesOptions = {}, tables = ['items']) =>
   (postgresChanges(pool, options) as ChangeSourceBackend).open(tables)
 
-async function begin({ pool }: CacheFixture, sql: string) {
+/** Runs `sql` in a transaction, and leaves that open. */
+async function beginTransaction({ pool }: CacheFixture, sql: string) {
   const connection = await pool.connect()
   onTestFinished(() => connection.release(true))
   await connection.query(`begin; ${sql}`)
   return connection
 }
 
-function as(world: CacheFixture, role: string): CacheFixture {
-  const pool = createPgPool(world.url.replace('postgres@', `${role}@`))
+/** Returns a copy of the fixture whose pool connects as `role`. */
+function withRole(fixture: CacheFixture, role: string): CacheFixture {
+  const pool = createPgPool(fixture.url.replace('postgres@', `${role}@`))
   onTestFinished(() => pool.end())
-  return { ...world, pool }
+  return { ...fixture, pool }
 }
 
-const doctor = async ({ pool }: CacheFixture) =>
+const runDoctor = async ({ pool }: CacheFixture) =>
   (await changeLogFindings(pool)).map(({ level, read }) => `${level}: ${read}`).join()
 
-/** The trigger function of the first version, which passes on each error. */
-const FIRST_FUNCTION = `create or replace function holdfast_changes_record() returns trigger language plpgsql security definer as
+/** Installs the trigger function of the first version, whose errors make the application's write fail. */
+const DOWNGRADE_SQL = `create or replace function holdfast_changes_record() returns trigger language plpgsql security definer as
   'begin insert into holdfast_changes (record) values (json_build_array(tg_argv[0], old, new)); return null; end';
   drop sequence holdfast_changes_missed`
 
@@ -55,64 +64,79 @@ describe("the application's writes", () => {
     'drop table holdfast_changes, holdfast_changes_log',
     'drop table holdfast_changes; drop sequence holdfast_changes_missed',
     'truncate holdfast_changes_log',
-  ])('work without a follower after "%s", and the next follower misses none', async (migration) => {
-    captureWarnings()
-    const world = await newWorld()
-    const { cache, follower, follow, until } = await following(world)
+  ])('writes succeed without a follower after "%s", and the next follower serves no stale value', async (migration) => {
+    captureWarnings() // silences the warning about the repair
+    const fixture = await createFixture()
+    const { cache, follower, startFollower, waitForItem } = await followItems(fixture)
     await follower.close()
-    await world.pool.query(`update items set n = 1; ${migration}; delete from items where id = 2;
+
+    await fixture.pool.query(`update items set n = 1; ${migration}; delete from items where id = 2;
       truncate items; insert into items values (1, 1); update items set n = 2`)
-    await follow()
-    await until(1, 2)
-    await world.pool.query('update items set n = 3')
-    await until(1, 3)
+    await startFollower()
+    await waitForItem(1, 2)
+
+    await fixture.pool.query('update items set n = 3')
+    await waitForItem(1, 3)
     expect(cache.eventTypes()).not.toContain('follow-failed')
   })
 
-  it('do not wait for a locked log, and the cache is cleared after the unrecorded write has committed', async () => {
-    const world = await newWorld()
-    const { cache, items, until } = await following(world)
-    const migration = await begin(world, 'lock table holdfast_changes')
-    const writer = await begin(world, "set local lock_timeout = '7s'; update items set n = 1 where id = 1")
+  it('a write does not wait for a locked inbox, and the cache is cleared again after it has committed', async () => {
+    const fixture = await createFixture()
+    const { cache, items, waitForItem } = await followItems(fixture)
+
+    // The write is not recorded, and stays uncommitted. The trigger must restore the writer's own lock timeout.
+    const migration = await beginTransaction(fixture, 'lock table holdfast_changes')
+    const writer = await beginTransaction(fixture, "set local lock_timeout = '7s'; update items set n = 1 where id = 1")
     expect((await writer.query('show lock_timeout')).rows).toEqual([{ lock_timeout: '7s' }])
     await migration.query('rollback')
+
+    // The first clear comes before the commit, so the cache loads the old value again.
     cache.skipToRepair()
     await waitUntil('the first clear', () => cache.eventTypes().includes('changes-lost'))
     expect(await items.get(1)).toBe(0)
+
     await writer.query('commit')
     cache.skipToRepair()
-    await until(1, 1)
+    await waitForItem(1, 1)
   })
 
-  it('that were not recorded, and have ended before the next repair, clear the cache', async () => {
-    const world = await newWorld()
-    const { cache, until } = await following(world)
-    const migration = await begin(world, 'lock table holdfast_changes')
-    await world.pool.query('update items set n = 1')
+  it('an unrecorded write that has committed before the next repair clears the cache', async () => {
+    const fixture = await createFixture()
+    const { cache, waitForItem } = await followItems(fixture)
+
+    const migration = await beginTransaction(fixture, 'lock table holdfast_changes')
+    await fixture.pool.query('update items set n = 1')
     await migration.query('rollback')
+
     cache.skipToRepair()
-    await until(1, 1)
+    await waitForItem(1, 1)
   })
 
-  it('use no transaction id besides their own', async () => {
-    const world = await newWorld()
-    await openLog(world, { columns: { items: ['id'] } })
-    await world.pool.query('truncate holdfast_changes; update items set n = 1; update items set n = 2')
-    expect(await world.count('(select distinct xmin::text from holdfast_changes) ids')).toBe(1)
+  // A write inside a PL/pgSQL exception block would use up a transaction id for each row.
+  it("the trigger uses no transaction id besides the write's own", async () => {
+    const fixture = await createFixture()
+    await openLog(fixture, { columns: { items: ['id'] } })
+
+    await fixture.pool.query('truncate holdfast_changes; update items set n = 1; update items set n = 2')
+
+    expect(await fixture.count('(select distinct xmin::text from holdfast_changes) ids')).toBe(1)
   })
 
-  it('pass while the first follower waits for an open transaction', async () => {
-    const world = await newWorld()
-    const slow = await begin(world, 'update items set n = 1 where id = 1')
-    const opening = openLog(world)
-    await waitUntil('the installation waits', () => world.count('pg_locks where not granted'))
-    await world.pool.query("set local lock_timeout = '10s'; update items set n = 1 where id = 2")
-    await slow.query('commit')
+  it('a write succeeds while the first follower waits for an open transaction to create its triggers', async () => {
+    const fixture = await createFixture()
+    const slowWriter = await beginTransaction(fixture, 'update items set n = 1 where id = 1')
+    const opening = openLog(fixture)
+    await waitUntil('the installation waits', () => fixture.count('pg_locks where not granted'))
+
+    // This write queues behind the installation's request for a table lock, and fails unless that request gives way.
+    await fixture.pool.query("set local lock_timeout = '10s'; update items set n = 1 where id = 2")
+
+    await slowWriter.query('commit')
     expect(await (await opening).inspect()).toMatchObject({ isBlind: false })
   })
 })
 
-describe('the repair step', () => {
+describe('the repair of a change log', () => {
   it.each<[PostgresChangesOptions['from'] & string, string]>([
     ['triggers', 'alter table items alter n type int using 5'],
     ['replication', 'alter table items alter n type int using 5'],
@@ -124,104 +148,129 @@ describe('the repair step', () => {
     ['triggers', 'update items set n = 5; truncate holdfast_changes'],
     ['triggers', 'drop function holdfast_changes_record cascade; update items set n = 5'],
     ['replication', 'alter publication holdfast_changes drop table items; update items set n = 5'],
-  ])('with %s clears the cache and says so after "%s"', async (from, migration) => {
-    const world = await newWorld()
-    const { cache, until } = await following(world, { from })
-    await world.pool.query(migration)
+  ])('with %s, a repair clears the cache and emits changes-lost after "%s"', async (from, migration) => {
+    const fixture = await createFixture()
+    const { cache, waitForItem } = await followItems(fixture, { from })
+
+    await fixture.pool.query(migration)
     cache.skipToRepair()
     await waitUntil('the report', () => cache.eventTypes().includes('changes-lost'))
-    await until(1, 5)
-    await world.pool.query('update items set n = 6')
-    await until(1, 6)
+    await waitForItem(1, 5)
+
+    await fixture.pool.query('update items set n = 6')
+    await waitForItem(1, 6)
   })
 
-  it('finds nothing after writes, TRUNCATE and VACUUM FULL', async () => {
-    const world = await newWorld()
-    const log = await openLog(world)
-    const before = await log.inspect()
-    await world.pool.query('update items set n = 1; truncate items; create index on items (n); analyze items')
-    await world.pool.query('vacuum full items')
+  it('a repair finds nothing wrong after writes, TRUNCATE, a new index and VACUUM FULL', async () => {
+    const fixture = await createFixture()
+    const log = await openLog(fixture)
+    const inspectionBefore = await log.inspect()
+
+    await fixture.pool.query('update items set n = 1; truncate items; create index on items (n); analyze items')
+    await fixture.pool.query('vacuum full items')
     await log.maintain()
-    await openLog(world)
-    expect(await log.inspect()).toEqual(before)
-    expect(await doctor(world)).toBe('ok: healthy')
+    await openLog(fixture)
+
+    expect(await log.inspect()).toEqual(inspectionBefore)
+    expect(await runDoctor(fixture)).toBe('ok: healthy')
   })
 
-  it('follows a table that has become a partition, and notices a dropped partition', async () => {
-    const world = await newWorld()
-    await openLog(world)
-    await world.pool.query(`alter table items rename to early; create table items (like early including all) partition by range (id);
+  it('a table that has become a partition is still followed, and dropping it clears the cache', async () => {
+    const fixture = await createFixture()
+    await openLog(fixture)
+    await fixture.pool.query(`alter table items rename to early; create table items (like early including all) partition by range (id);
       alter table items attach partition early for values from (0) to (1000)`)
-    const { cache, until } = await following(world)
-    await world.pool.query('update items set n = 1')
-    await until(1, 1)
-    await world.pool.query('drop table early')
+
+    const { cache, waitForItem } = await followItems(fixture)
+    await fixture.pool.query('update items set n = 1')
+    await waitForItem(1, 1)
+
+    await fixture.pool.query('drop table early')
     cache.skipToRepair()
-    await until(1, undefined)
+    await waitForItem(1, undefined)
     expect(cache.events).toEqual([])
   })
 
-  it('prunes the log and repairs the other table after a followed table was dropped', async () => {
-    const world = await newWorld()
-    const log = await openLog(world, {}, ['items', 'saved'])
-    await world.pool.query(`insert into holdfast_changes_log select generate_series(1, 5), 1, '[]';
+  it('after one followed table was dropped, maintenance still prunes the log and repairs the other table', async () => {
+    const fixture = await createFixture()
+    const log = await openLog(fixture, {}, ['items', 'saved'])
+    // The five batches have long expired, since their time is 1.
+    await fixture.pool.query(`insert into holdfast_changes_log select generate_series(1, 5), 1, '[]';
       drop table saved; drop trigger holdfast_changes on items`)
+
     await expect(log.maintain()).rejects.toThrow('existing table')
-    expect([await world.count('holdfast_changes_log'), (await log.inspect()).isBlind]).toEqual([2, false])
+
+    // Batch 0 and the newest expired batch are always kept.
+    expect(await fixture.count('holdfast_changes_log')).toBe(2)
+    expect((await log.inspect()).isBlind).toBe(false)
   })
 
-  it('upgrades the function of the first version, keeps its triggers, and only warns of default readers', async () => {
-    const printed = captureWarnings()
-    const world = await newWorld()
-    await openLog(world)
-    await world.pool.query(`${FIRST_FUNCTION}; create role by_default login; create role by_name login; create role peer login;
+  it('an upgrade keeps the triggers, and warns only about roles that read the log by default privileges', async () => {
+    const warnings = captureWarnings()
+    const fixture = await createFixture()
+    await openLog(fixture)
+    // `by_default` reads through default privileges, and `by_name` through an explicit grant. `peer` may also insert,
+    // so it could be another follower.
+    await fixture.pool.query(`${DOWNGRADE_SQL}; create role by_default login; create role by_name login; create role peer login;
       alter default privileges grant select on tables to by_default, peer;
       grant select on holdfast_changes_log to by_default, by_name; grant all on holdfast_changes_log to peer`)
-    const triggers = async () => (await world.pool.query('select oid, tgname, tgargs from pg_trigger')).rows
-    const before = await triggers()
-    expect(await doctor(world)).toContain('outdated')
-    await openLog(world)
-    expect(await triggers()).toEqual(before)
-    const read = (role: string) => as(world, role).pool.query('select from holdfast_changes_log')
-    await Promise.all([read('by_default'), read('by_name'), read('peer')])
-    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_CHANGE_LOG_READABLE: .* from by_default;/)])
-    const { advice = '' } = (await changeLogFindings(world.pool))[0] ?? {}
-    await world.pool.query(advice.slice(advice.indexOf('revoke all')))
-    await expect(read('by_default')).rejects.toThrow('permission denied')
-    expect(await doctor(world)).toBe('ok: healthy')
-    await world.pool.query('drop table holdfast_changes; update items set n = 1')
+    const listTriggers = async () => (await fixture.pool.query('select oid, tgname, tgargs from pg_trigger')).rows
+    const triggersBefore = await listTriggers()
+    expect(await runDoctor(fixture)).toContain('outdated')
+
+    // The upgrade revokes nothing itself.
+    await openLog(fixture)
+    expect(await listTriggers()).toEqual(triggersBefore)
+    const readLogAs = (role: string) => withRole(fixture, role).pool.query('select from holdfast_changes_log')
+    await Promise.all([readLogAs('by_default'), readLogAs('by_name'), readLogAs('peer')])
+    expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_CHANGE_LOG_READABLE: .* from by_default;/)])
+
+    // The SQL in doctor's advice does.
+    const { advice = '' } = (await changeLogFindings(fixture.pool))[0] ?? {}
+    await fixture.pool.query(advice.slice(advice.indexOf('revoke all')))
+    await expect(readLogAs('by_default')).rejects.toThrow('permission denied')
+    expect(await runDoctor(fixture)).toBe('ok: healthy')
+
+    // Unlike the first version, the upgraded function lets a write succeed without the inbox.
+    await fixture.pool.query('drop table holdfast_changes; update items set n = 1')
   })
 
-  it('without the right to repair warns of outdated triggers, and clears the cache while they are disabled', async () => {
-    const printed = captureWarnings()
-    const world = await newWorld()
-    await openLog(world)
-    await world.pool.query(
-      `${FIRST_FUNCTION}; create role limited login; grant all on all tables in schema public to limited`,
+  it('a follower that may not repair warns of outdated triggers, and clears its cache if they are off', async () => {
+    const warnings = captureWarnings()
+    const fixture = await createFixture()
+    await openLog(fixture)
+    await fixture.pool.query(
+      `${DOWNGRADE_SQL}; create role limited login; grant all on all tables in schema public to limited`,
     )
-    const { cache, until } = await following(as(world, 'limited'))
-    expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*create or replace function/s)])
-    await world.pool.query('alter table items disable trigger user')
-    expect(await doctor(world)).toMatch(/problem: disabled.*items/)
-    for (const n of [1, 2]) {
-      await world.pool.query(`update items set n = ${n}`)
+
+    const { cache, waitForItem } = await followItems(withRole(fixture, 'limited'))
+    expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*create or replace function/s)])
+
+    await fixture.pool.query('alter table items disable trigger user')
+    expect(await runDoctor(fixture)).toMatch(/problem: disabled.*items/)
+    for (const value of [1, 2]) {
+      await fixture.pool.query(`update items set n = ${value}`)
       cache.skipToRepair()
-      await until(1, n)
+      await waitForItem(1, value)
     }
     expect(cache.eventTypes()).toContain('follow-failed')
   })
 
-  it('clears the cache and names the column if a handler reads one that is not copied', async () => {
-    const world = await newWorld()
+  it('if a handler reads a column that is not recorded, the cache is cleared and the event names it', async () => {
+    const fixture = await createFixture()
     const cache = openCacheWithRepairControl()
-    const items = cache.namespace('items', { ...NO_EXPIRY, load: world.load })
-    const rows: string[] = []
-    const handler = (row: ChangedRow) => rows.push(JSON.stringify([row, row.unknown, row.id === 2 && row.n]))
-    await cache.follow(postgresChanges(world.pool, { columns: { items: ['id'] } }), { items: handler })
+    const items = cache.namespace('items', { ...NO_EXPIRY, load: fixture.load })
+    const handlerReads: string[] = []
+    // The handler reads the unrecorded column `n` only for item 2. `unknown` is not a column, so reading it is harmless.
+    const handler = (row: ChangedRow) => handlerReads.push(JSON.stringify([row, row.unknown, row.id === 2 && row.n]))
+    await cache.follow(postgresChanges(fixture.pool, { columns: { items: ['id'] } }), { items: handler })
     await items.get(2)
-    await world.pool.query('delete from items where id = 1')
-    expect([await waitUntil('the row', () => rows[0]), cache.events]).toEqual(['[{"id":1},null,false]', []])
-    await world.pool.query('update items set n = 1 where id = 2')
+
+    await fixture.pool.query('delete from items where id = 1')
+    expect(await waitUntil('the row', () => handlerReads[0])).toBe('[{"id":1},null,false]')
+    expect(cache.events).toEqual([])
+
+    await fixture.pool.query('update items set n = 1 where id = 2')
     await waitUntil('the new value', () => items.get(2))
     expect(cache.events[0]).toMatchObject({
       type: 'changes-lost',
@@ -229,134 +278,175 @@ describe('the repair step', () => {
     })
   })
 
-  it('frees the slot when the pool fails, so that the server can shut down', async () => {
-    const world = await newWorld()
-    const log = await openLog(world, { from: 'replication' })
+  // A server that is shutting down rejects queries, but waits for an open stream to confirm its changes.
+  it('a failed query closes the stream and frees the slot, so that the server can shut down', async () => {
+    const fixture = await createFixture()
+    const log = await openLog(fixture, { from: 'replication' })
     const position = await log.end()
-    await world.pool.query('update items set n = 1 where id = 1')
-    const slot = 'pg_replication_slots where active and database = current_database()'
-    await waitUntil('the stream', () => log.read(position).then(() => world.count(slot)))
-    await world.pool.query('alter table holdfast_changes_log rename number to away')
-    const disconnect = vi.spyOn(SlotStream.prototype, 'close')
-    onTestFinished(() => disconnect.mockRestore())
+    await fixture.pool.query('update items set n = 1 where id = 1')
+    const activeSlots = 'pg_replication_slots where active and database = current_database()'
+    await waitUntil('the stream', () => log.read(position).then(() => fixture.count(activeSlots)))
+
+    // Renaming a column makes the next read fail.
+    await fixture.pool.query('alter table holdfast_changes_log rename number to away')
+    const closeSpy = vi.spyOn(SlotStream.prototype, 'close')
+    onTestFinished(() => closeSpy.mockRestore())
     await expect(log.read(position)).rejects.toThrow()
-    expect(disconnect).toHaveBeenCalled()
-    await waitUntil('a free slot', async () => (await world.count(slot)) === 0)
+
+    expect(closeSpy).toHaveBeenCalled()
+    await waitUntil('a free slot', async () => (await fixture.count(activeSlots)) === 0)
   })
 
-  it('creates a log that default privileges do not open', async () => {
-    const world = await newWorld()
-    await world.pool.query(
+  it('default privileges do not let other roles read a new change log', async () => {
+    const fixture = await createFixture()
+    await fixture.pool.query(
       'create role reporting login; alter default privileges grant all on tables to reporting, public',
     )
-    await openLog(world)
+
+    await openLog(fixture)
+
     for (const table of ['holdfast_changes', 'holdfast_changes_log']) {
-      await expect(as(world, 'reporting').pool.query(`select from ${table}`)).rejects.toThrow('permission denied')
+      await expect(withRole(fixture, 'reporting').pool.query(`select from ${table}`)).rejects.toThrow(
+        'permission denied',
+      )
     }
   })
 
-  it('moves a replicated table to triggers when a migration has made its updates fail', async ({ skip }) => {
-    const world = await newWorld()
-    skip(!(await world.postgres.isAtLeast(15)), 'column lists are new in Postgres 15')
-    const { cache, follower, follow, until } = await following(world, { from: 'replication' })
-    const hasVirtualColumns = await world.postgres.isAtLeast(18)
-    await world.pool.query(
+  it('a repair switches a replicated table to triggers if a migration has made its updates fail', async ({ skip }) => {
+    const fixture = await createFixture()
+    skip(!(await fixture.postgres.isAtLeast(15)), 'column lists are new in Postgres 15')
+    const { cache, follower, startFollower, waitForItem } = await followItems(fixture, { from: 'replication' })
+
+    // Either migration leaves a column unpublished. Postgres then rejects updates with invalid_column_reference (42P10).
+    const hasVirtualColumns = await fixture.postgres.isAtLeast(18)
+    await fixture.pool.query(
       hasVirtualColumns
         ? 'alter table items add twice int generated always as (2 * n) virtual'
         : 'create publication partial for table items (id, n)',
     )
-    await expect(world.pool.query('update items set n = 1')).rejects.toMatchObject({ code: '42P10' })
-    expect(await doctor(world)).toMatch(/problem: updates fail.*items/)
+    await expect(fixture.pool.query('update items set n = 1')).rejects.toMatchObject({ code: '42P10' })
+    expect(await runDoctor(fixture)).toMatch(/problem: updates fail.*items/)
+
     cache.skipToRepair()
-    await waitUntil('the update works', () => world.pool.query('update items set n = 1').catch(() => false))
-    await until(1, 1)
+    await waitUntil('the update works', () => fixture.pool.query('update items set n = 1').catch(() => false))
+    await waitForItem(1, 1)
+
+    // A restarted follower accepts the table too.
     await follower.close()
-    await follow()
-    await world.pool.query('update items set n = 2')
-    await until(1, 2)
+    await startFollower()
+    await fixture.pool.query('update items set n = 2')
+    await waitForItem(1, 2)
   })
 })
 
-describe('the option columns', () => {
-  it('keeps a large value out of the log, and survives the loss of a chosen column', async () => {
-    const world = await newWorld()
-    await world.pool.query('alter table items add body text, add org int default 7')
-    await world.pool.query('update items set body = $1 where id = 1', [randomBytes(25_000).toString('hex')])
-    const { rows, until } = await following(world, { columns: { items: ['id', 'org'] } })
-    await world.pool.query('update items set n = 1 where id = 1')
-    await until(1, 1)
-    expect(rows).toEqual([1, 1].map((id) => ({ id, org: 7 })))
-    await world.pool.query(
+describe('the `columns` option', () => {
+  it('only the chosen columns are recorded, and changes still arrive after one of them is dropped', async () => {
+    const fixture = await createFixture()
+    await fixture.pool.query('alter table items add body text, add org int default 7')
+    await fixture.pool.query('update items set body = $1 where id = 1', [randomBytes(25_000).toString('hex')])
+    const { handledRows, waitForItem } = await followItems(fixture, { columns: { items: ['id', 'org'] } })
+
+    // Neither the old nor the new row has the large `body`.
+    await fixture.pool.query('update items set n = 1 where id = 1')
+    await waitForItem(1, 1)
+    expect(handledRows).toEqual([
+      { id: 1, org: 7 },
+      { id: 1, org: 7 },
+    ])
+
+    await fixture.pool.query(
       'update items set n = 2 where id = 2; alter table items drop org; update items set n = 2 where id = 1',
     )
-    await until(1, 2)
+    await waitForItem(1, 2)
   })
 
-  it('gives way to whole rows while two releases want different columns', async () => {
-    const world = await newWorld()
-    const old = await openLog(world, { columns: { items: ['n'] } })
-    const next = await openLog(world, { columns: { items: ['id'] } })
-    expect((await old.inspect()).isBlind).toBe(true)
-    await old.maintain()
-    const settled = await old.inspect()
-    await next.maintain()
-    expect([await next.inspect(), settled.isBlind]).toEqual([settled, false])
+  it('if two releases want different columns, a repair settles on a trigger that suits both', async () => {
+    const fixture = await createFixture()
+    const oldRelease = await openLog(fixture, { columns: { items: ['n'] } })
+    const newRelease = await openLog(fixture, { columns: { items: ['id'] } })
+    expect((await oldRelease.inspect()).isBlind).toBe(true)
+
+    // The first repair switches the trigger to whole rows, and the second must leave it alone.
+    await oldRelease.maintain()
+    const afterFirstRepair = await oldRelease.inspect()
+    await newRelease.maintain()
+
+    expect(await newRelease.inspect()).toEqual(afterFirstRepair)
+    expect(afterFirstRepair.isBlind).toBe(false)
   })
 
-  it('names a wrong table, column or source', async () => {
-    const world = await newWorld()
-    await expect(openLog(world, { columns: { itmes: ['id'] } })).rejects.toThrow('no handler')
-    await expect(openLog(world, { columns: { items: ['di'] } })).rejects.toThrow('id, n')
-    expect(() => openLog(world, { columns: ['id'] as never })).toThrow('for each table')
-    expect(() => openLog(world, { columns: { items: ['id'] }, from: 'replication' })).toThrow('triggers')
+  it('`columns` is rejected for an unknown table or column, as an array, and with replication', async () => {
+    const fixture = await createFixture()
+
+    await expect(openLog(fixture, { columns: { itmes: ['id'] } })).rejects.toThrow('no handler')
+    await expect(openLog(fixture, { columns: { items: ['di'] } })).rejects.toThrow('id, n')
+    expect(() => openLog(fixture, { columns: ['id'] as never })).toThrow('for each table')
+    expect(() => openLog(fixture, { columns: { items: ['id'] }, from: 'replication' })).toThrow('triggers')
   })
 })
 
-const warningsIn = (printed: string[]) => printed.filter((line) => line.includes('CHILD_TABLES'))
+const childTableWarnings = (warnings: string[]) => warnings.filter((line) => line.includes('CHILD_TABLES'))
 
-it('partitions, and children that have a copy of the trigger, get no warning', async () => {
-  const [world, printed] = [await newWorld(), captureWarnings()]
-  const follow = () =>
-    openCacheWithRepairControl().follow(postgresChanges(world.pool), { split: () => {}, copied: () => {} })
-  await world.pool.query(`create table split (id int) partition by list (id); create table copied (id int);
+it('neither a partition nor a child table that has a copy of the trigger causes a warning', async () => {
+  const fixture = await createFixture()
+  const warnings = captureWarnings()
+  const startFollower = () =>
+    openCacheWithRepairControl().follow(postgresChanges(fixture.pool), { split: () => {}, copied: () => {} })
+
+  await fixture.pool.query(`create table split (id int) partition by list (id); create table copied (id int);
     create table split_1 partition of split for values in (1)`)
-  await (await follow()).close()
-  await world.pool.query(`create table chunk () inherits (copied); create trigger holdfast_changes
+  await (await startFollower()).close()
+
+  await fixture.pool.query(`create table chunk () inherits (copied); create trigger holdfast_changes
     after insert or update or delete on chunk for each row execute function holdfast_changes_record('public.copied')`)
-  await follow()
-  expect(warningsIn(printed)).toEqual([])
+  await startFollower()
+
+  expect(childTableWarnings(warnings)).toEqual([])
 })
 
-describe.each(['triggers', 'replication'] as const)('a table with child tables, followed with %s', (from) => {
-  it('gets a warning that names the children, and is still followed', async () => {
-    const [world, printed] = [await newWorld(), captureWarnings()]
-    const parent = `parent_${from}` // Repeats of a warning are only counted, so each test has its own table.
-    await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
-    const [cache, rows] = [openCacheWithRepairControl(), [] as unknown[]]
-    await cache.follow(postgresChanges(world.pool, { from }), { [parent]: (row) => rows.push(row.id) })
-    expect(warningsIn(printed)).toEqual([expect.stringMatching(`child tables of public.${parent} .*: old\\.`)])
-    await world.pool.query(`insert into ${parent} values (1)`)
-    await waitUntil('the row', () => rows.includes(1))
-  })
-
-  it('gets a warning at the next repair for a child that is added later', async () => {
-    const [world, printed, parent] = [await newWorld(), captureWarnings(), `later_${from}`]
-    await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
+describe.each(['triggers', 'replication'] as const)('table inheritance, followed with %s', (from) => {
+  it('a warning names the unfollowed child tables, and the parent is still followed', async () => {
+    const fixture = await createFixture()
+    const warnings = captureWarnings()
+    // Repeats of a warning are counted instead of printed, so each test has its own table.
+    const parent = `parent_${from}`
+    await fixture.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
     const cache = openCacheWithRepairControl()
-    await cache.follow(postgresChanges(world.pool, { from }), { [parent]: () => {}, old: () => {} })
-    expect(warningsIn(printed)).toEqual([])
-    await world.pool.query('create table older () inherits (old)')
-    cache.skipToRepair()
-    await waitUntil('a warning', () => warningsIn(printed).some((line) => /later_.*: older\./.test(line)))
+    const changedIds: unknown[] = []
+
+    await cache.follow(postgresChanges(fixture.pool, { from }), { [parent]: (row) => changedIds.push(row.id) })
+    expect(childTableWarnings(warnings)).toEqual([expect.stringMatching(`child tables of public.${parent} .*: old\\.`)])
+
+    await fixture.pool.query(`insert into ${parent} values (1)`)
+    await waitUntil('the row', () => changedIds.includes(1))
   })
 
-  it('gets no warning if its children are followed too, and their changes reach the cache', async () => {
-    const [world, printed, rows] = [await newWorld(), captureWarnings(), [] as unknown[]]
-    await world.pool.query('create table old () inherits (items); insert into old values (100)')
-    const handler = (row: ChangedRow) => rows.push(row.id)
-    await openCacheWithRepairControl().follow(postgresChanges(world.pool, { from }), { items: handler, old: handler })
-    await world.pool.query('update items set n = 1 where id = 100')
-    await waitUntil('the row', () => rows.includes(100))
-    expect(warningsIn(printed)).toEqual([])
+  it('the next repair warns about a child table that was added later', async () => {
+    const fixture = await createFixture()
+    const warnings = captureWarnings()
+    const parent = `later_${from}`
+    await fixture.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
+    const cache = openCacheWithRepairControl()
+    await cache.follow(postgresChanges(fixture.pool, { from }), { [parent]: () => {}, old: () => {} })
+    expect(childTableWarnings(warnings)).toEqual([])
+
+    await fixture.pool.query('create table older () inherits (old)')
+    cache.skipToRepair()
+
+    await waitUntil('a warning', () => childTableWarnings(warnings).some((line) => /later_.*: older\./.test(line)))
+  })
+
+  it('child tables that are followed too cause no warning, and their changes reach the handler', async () => {
+    const fixture = await createFixture()
+    const warnings = captureWarnings()
+    const changedIds: unknown[] = []
+    await fixture.pool.query('create table old () inherits (items); insert into old values (100)')
+    const handler = (row: ChangedRow) => changedIds.push(row.id)
+    await openCacheWithRepairControl().follow(postgresChanges(fixture.pool, { from }), { items: handler, old: handler })
+
+    await fixture.pool.query('update items set n = 1 where id = 100')
+
+    await waitUntil('the row', () => changedIds.includes(100))
+    expect(childTableWarnings(warnings)).toEqual([])
   })
 })

@@ -1,4 +1,7 @@
-// The publication and the slot on Postgres 18, which has rules for generated columns and can invalidate an idle slot.
+// The publication and the slot on Postgres 18, which can invalidate an idle slot and has rules for generated columns:
+// it rejects updates of a followed table if any publication of that table omits one of them.
+//
+// A change whose row is null tells the caches to clear themselves.
 import type pg from 'pg'
 import { beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import type { ChangeLog, ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
@@ -8,14 +11,14 @@ import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { PostgresFixture } from '../harness.js'
 
-const bench = PostgresFixture.forSuite({ major: 18, settings: ['wal_level = logical'] })
+const fixture = PostgresFixture.forSuite({ major: 18, settings: ['wal_level = logical'] })
 let pool: pg.Pool
 
 beforeAll(() => {
-  pool = bench.createPool()
+  pool = fixture.createPool()
 })
 
-// The followed table `app.users` is a partition of a table in another schema.
+// The followed table `app.users` has a stored generated column, and is a partition of a table in another schema.
 beforeEach(async () => {
   await pool.query(`drop publication if exists other; drop schema if exists app, root cascade;
     create schema app; create schema root; create table app.orders (id int primary key);
@@ -23,28 +26,29 @@ beforeEach(async () => {
     create table app.users partition of root.people default; insert into app.users values (1, 0)`)
 })
 
-const has = async (rows: string) => (await pool.query(`select from ${rows}`)).rows.length > 0
-const hasTriggers = () => has("pg_trigger where tgrelid = 'app.users'::regclass")
-const doctor = async () => (await changeLogFindings(pool)).map(({ read }) => read)
+const hasRows = async (fromClause: string) => (await pool.query(`select from ${fromClause}`)).rows.length > 0
+const hasTriggers = () => hasRows("pg_trigger where tgrelid = 'app.users'::regclass")
+const runDoctor = async () => (await changeLogFindings(pool)).map(({ read }) => read)
 
-async function open(from: 'replication' | 'triggers' = 'replication', client = pool): Promise<ChangeLog> {
+async function openLog(from: 'replication' | 'triggers' = 'replication', client = pool): Promise<ChangeLog> {
   const log = await (postgresChanges(client, { from }) as ChangeSourceBackend).open(['app.users'])
   onTestFinished(() => log.release())
   return log
 }
 
-let updates = 0
-/** Updates the table, and returns the changes that the log delivers up to that update. */
-async function updateAndRead(log: ChangeLog, since?: string) {
-  let position = since ?? (await log.end())
-  const n = ++updates
-  await pool.query('update app.users set n = $1', [n])
+let updateCount = 0
+/** Updates the table, and returns the rows that the log delivers up to that update. Fails if it never arrives. */
+async function updateAndRead(log: ChangeLog, startPosition?: string) {
+  let position = startPosition ?? (await log.end())
+  const newValue = ++updateCount
+  await pool.query('update app.users set n = $1', [newValue])
+
   const rows: unknown[] = []
   await waitUntil('the update', async () => {
     const batch = await log.read(position)
     position = batch?.position ?? position
     rows.push(...(batch?.changes ?? []).map(({ row }) => row))
-    return batch?.changes.some(({ row }) => row?.n === n)
+    return batch?.changes.some(({ row }) => row?.n === newValue)
   })
   return rows
 }
@@ -59,27 +63,35 @@ it.each([
   'tables in schema root',
   "all tables with (publish = 'update')",
   "all tables with (publish = 'delete')",
-])('beside a publication for %s, a new table is refused, and a followed one switches to triggers', async (tables) => {
-  const write = () => pool.query('update app.users set n = 0; delete from app.users where id = 2')
-  await pool.query(`create publication other for ${tables}`)
-  await expect(open()).rejects.toThrow('without its generated columns')
-  await write()
+])('beside a publication for %s, a new table is rejected, and a followed one switches to triggers', async (target) => {
+  const updateAndDelete = () => pool.query('update app.users set n = 0; delete from app.users where id = 2')
 
+  // If the other publication comes first, the follower is rejected and the table stays writable.
+  await pool.query(`create publication other for ${target}`)
+  await expect(openLog()).rejects.toThrow('without its generated columns')
+  await updateAndDelete()
+
+  // If the follower comes first, the other publication makes writes fail.
   await pool.query('drop publication other')
-  await open()
-  await pool.query(`create publication other for ${tables}`)
-  await expect(write()).rejects.toThrow(/cannot (update|delete from) table/)
-  expect(await doctor()).toEqual(['updates fail on app.users'])
-  await updateAndRead(await open())
-  await write()
-  expect([await hasTriggers(), await doctor()]).toEqual([true, ['healthy']])
+  await openLog()
+  await pool.query(`create publication other for ${target}`)
+  await expect(updateAndDelete()).rejects.toThrow(/cannot (update|delete from) table/)
+  expect(await runDoctor()).toEqual(['updates fail on app.users'])
+
+  // The next start repairs that.
+  await updateAndRead(await openLog())
+  await updateAndDelete()
+  expect(await hasTriggers()).toBe(true)
+  expect(await runDoctor()).toEqual(['healthy'])
 })
 
 it('a repair makes a table with a new virtual column writable beside a publication of stored columns', async () => {
   await pool.query('create publication other for all tables with (publish_generated_columns = stored)')
-  const log = await open()
+  const log = await openLog()
   await pool.query('alter table root.people add thrice int generated always as (3 * n) virtual')
+
   await log.maintain()
+
   await updateAndRead(log)
   expect(await hasTriggers()).toBe(true)
 })
@@ -89,49 +101,63 @@ it.each([
   "all tables with (publish = 'insert')",
   "table root.people (id) with (publish_via_partition_root, publish = 'insert')",
   'all tables with (publish_generated_columns = stored)',
-])('beside a publication for %s, a table is followed by replication', async (tables) => {
-  await pool.query(`create publication other for ${tables}`)
-  await updateAndRead(await open())
-  expect([await hasTriggers(), await doctor()]).toEqual([false, ['healthy']])
+])('beside a publication for %s, a table is followed by replication', async (target) => {
+  await pool.query(`create publication other for ${target}`)
+
+  await updateAndRead(await openLog())
+
+  expect(await hasTriggers()).toBe(false)
+  expect(await runDoctor()).toEqual(['healthy'])
 })
 
 it('a table without generated columns is followed by replication beside a publication for all tables', async () => {
   await pool.query('alter table root.people drop twice; create publication other for all tables')
-  await updateAndRead(await open())
+
+  await updateAndRead(await openLog())
+
   expect(await hasTriggers()).toBe(false)
 })
 
-it("a table stays with replication if only the follower's publication omits generated columns, as after pg_upgrade", async () => {
-  await open()
+it("replication continues if only Holdfast's publication omits generated columns, as after pg_upgrade", async () => {
+  await openLog()
   await pool.query('alter publication holdfast_changes set (publish_generated_columns = none)')
-  await updateAndRead(await open())
+
+  await updateAndRead(await openLog())
+
   expect(await hasTriggers()).toBe(false)
 })
 
+// A query of pg_publication_tables would wait for the locks of all published tables.
 it('a follower starts while a migration has locked a table of another publication', async () => {
   await pool.query('create publication other for table app.orders')
-  const migration = await bench.connect()
+  const migration = await fixture.connect()
   onTestFinished(async () => void (await migration.query('rollback')))
   await migration.query('begin; alter table app.orders add note text')
-  await open('triggers')
+
+  await openLog('triggers')
+
   expect(await hasTriggers()).toBe(true)
 })
 
-it('the search for conflicting publications is too cheap for the server to compile it', async () => {
-  const catalog = vi.spyOn(CacheTables.prototype, 'catalog')
-  onTestFinished(() => catalog.mockRestore())
-  await open()
-  const [sql, ...values] = catalog.mock.calls.find(([text]) => text.includes('pg_depend')) ?? []
+it('the query for conflicting publications costs less than jit_above_cost, so it is not JIT-compiled', async () => {
+  const catalogSpy = vi.spyOn(CacheTables.prototype, 'catalog')
+  onTestFinished(() => catalogSpy.mockRestore())
+  await openLog()
+  const [sql, ...values] = catalogSpy.mock.calls.find(([text]) => text.includes('pg_depend')) ?? []
+
   const [{ Plan }] = (await pool.query(`explain (format json) ${sql}`, values)).rows[0]['QUERY PLAN']
+
   expect(Plan['Total Cost']).toBeLessThan(Number((await pool.query('show jit_above_cost')).rows[0].jit_above_cost))
 })
 
 it('a dropped publication is repaired while the stream is open, and the caches are cleared', async () => {
-  const log = await open()
-  await updateAndRead(log)
+  const log = await openLog()
+  await updateAndRead(log) // opens the stream
   const position = await log.end()
+
   await pool.query('drop publication holdfast_changes; update app.users set n = 0')
   await log.maintain()
+
   expect(await updateAndRead(log, position)).toContain(null)
 })
 
@@ -140,27 +166,34 @@ it('a slot that the server has invalidated as idle is replaced, and the caches a
     await pool.query(`alter system set idle_replication_slot_timeout = '${value}'`)
     await pool.query('select pg_reload_conf()')
   }
-  const log = await open()
+  const log = await openLog()
   const position = await log.end()
+
+  // The server applies the timeout at a checkpoint. It is then turned off, so that the new slot stays valid.
   await setIdleTimeout('1s')
   await waitUntil('an invalid slot', async () => {
     await pool.query('checkpoint')
-    return has("pg_replication_slots where invalidation_reason = 'idle_timeout'")
+    return hasRows("pg_replication_slots where invalidation_reason = 'idle_timeout'")
   })
   await setIdleTimeout('0')
   await expect(log.read(position)).rejects.toThrow('slot is missing or lost')
+
   await log.maintain()
   expect(await updateAndRead(log, position)).toContain(null)
 })
 
-it('a lost slot is replaced only when the database accepts the record that clears the caches', async () => {
-  const log = await open()
+// A read-only database would create the slot, but reject the record that clears the caches.
+it('a lost slot is not replaced while the database is read-only, so the caches are still cleared later', async () => {
+  const log = await openLog()
   const position = await log.end()
-  await waitUntil('a free slot', () => has('pg_replication_slots where not active'))
+  await waitUntil('a free slot', () => hasRows('pg_replication_slots where not active'))
   await pool.query('select pg_drop_replication_slot(slot_name) from pg_replication_slots')
+
+  // The setting affects only new connections, so this attempt uses a new pool.
   await pool.query('alter database postgres set default_transaction_read_only = on')
-  await expect(open('replication', bench.createPool())).rejects.toThrow('default_transaction_read_only')
-  await bench.server.sql('begin read write; alter database postgres reset all; commit')
-  expect(await has('pg_replication_slots')).toBe(false)
-  expect(await updateAndRead(await open(), position)).toContain(null)
+  await expect(openLog('replication', fixture.createPool())).rejects.toThrow('default_transaction_read_only')
+  await fixture.server.sql('begin read write; alter database postgres reset all; commit')
+  expect(await hasRows('pg_replication_slots')).toBe(false)
+
+  expect(await updateAndRead(await openLog(), position)).toContain(null)
 })

@@ -12,23 +12,23 @@ import { type PostgresClient, postgresChanges } from '../../../../src/stores/pos
 import { waitUntil } from '../../../servers/waiting.js'
 import { PostgresFixture } from '../harness.js'
 
-const bench = PostgresFixture.forSuite({ major: 18, settings: ['wal_level = logical', "transaction_timeout = '1h'"] })
-const followerUrl = () => bench.server.url.replace('postgres@', 'follower@')
+const fixture = PostgresFixture.forSuite({ major: 18, settings: ['wal_level = logical', "transaction_timeout = '1h'"] })
+const followerUrl = () => fixture.server.url.replace('postgres@', 'follower@')
 const changeTables = (client: PostgresClient) => new CacheTables(client, 'public', 'holdfast_changes', 'a test')
-const has = async (rows: string) => (await bench.server.sql(`select from ${rows}`)).length > 0
+const hasRows = async (fromClause: string) => (await fixture.server.sql(`select from ${fromClause}`)).length > 0
 
 beforeAll(async () => {
   // Only the role `follower` gets the server's timeout.
-  await bench.server.sql(`alter role postgres set transaction_timeout = 0;
+  await fixture.server.sql(`alter role postgres set transaction_timeout = 0;
     create role follower superuser login;
     create table items (id serial primary key, body text)`)
-  const log = await (postgresChanges(bench.createPool(), { from: 'replication' }) as ChangeSourceBackend).open([
+  const log = await (postgresChanges(fixture.createPool(), { from: 'replication' }) as ChangeSourceBackend).open([
     'items',
   ])
   await log.release()
 
   // For that role, these wrappers replace the built-in functions, and record the timeout under which they run.
-  await bench.server.sql(`alter role follower set search_path = public, pg_catalog;
+  await fixture.server.sql(`alter role follower set search_path = public, pg_catalog;
     create table calls (step text, timeout text default current_setting('transaction_timeout'));
     create function public.pg_logical_slot_peek_binary_changes(name, pg_lsn, int, variadic text[])
       returns table (lsn pg_lsn, xid xid, data bytea) language plpgsql as $$ begin
@@ -40,16 +40,16 @@ beforeAll(async () => {
       insert into calls values ('advance') returning step $$`)
 })
 
-it('a poll decodes and advances the slot without transaction_timeout, and its pooled connection keeps it', async () => {
+it('a poll turns off transaction_timeout to decode and advance the slot, and restores it afterwards', async () => {
   const sql = postgresJs(followerUrl(), { max: 1 })
   onTestFinished(() => sql.end())
   const feed = new ReplicationFeed(changeTables(sql), sql, systemClock)
-  await bench.server.sql('insert into items default values')
-  const [slot] = await bench.server.sql<{ state: string }>(`select ${feed.stateSql} as state`)
+  await fixture.server.sql('insert into items default values')
+  const [slot] = await fixture.server.sql<{ state: string }>(`select ${feed.stateSql} as state`)
 
   expect(await feed.fillInbox(String(slot?.state))).toBe(true)
 
-  expect(await bench.server.sql('select * from calls order by step desc')).toEqual([
+  expect(await fixture.server.sql('select * from calls order by step desc')).toEqual([
     { step: 'decode', timeout: '0' },
     { step: 'advance', timeout: '0' },
   ])
@@ -57,12 +57,12 @@ it('a poll decodes and advances the slot without transaction_timeout, and its po
 })
 
 async function setServerTimeout(timeout: string): Promise<void> {
-  await bench.server.sql(`alter system set transaction_timeout = '${timeout}'`)
-  await bench.server.sql('select pg_reload_conf()')
+  await fixture.server.sql(`alter system set transaction_timeout = '${timeout}'`)
+  await fixture.server.sql('select pg_reload_conf()')
 }
 
 it('a stream delivers a transaction that takes longer to read than transaction_timeout allows', async () => {
-  const pool = bench.createPool({}, followerUrl())
+  const pool = fixture.createPool({}, followerUrl())
   const stream = new SlotStream(createReplicationClient(pool) as PgClient, systemClock)
   onTestFinished(() => stream.close())
   expect(await stream.open(changeTables(pool))).toBe(true)
@@ -72,18 +72,18 @@ it('a stream delivers a transaction that takes longer to read than transaction_t
 
   // These 24 MB exceed the buffers of the stream and its sockets, so the server has to wait for the reader.
   const rowCount = 240
-  await bench.server.sql(`insert into items (body) select repeat('x', 100000) from generate_series(1, ${rowCount})`)
+  await fixture.server.sql(`insert into items (body) select repeat('x', 100000) from generate_series(1, ${rowCount})`)
   await waitUntil('the server to wait for the reader or give up', async () => {
-    return !(await has(
+    return !(await hasRows(
       `pg_stat_activity where pid = ${stream.pid} and wait_event is distinct from 'WalSenderWriteData'`,
     ))
   })
-  await bench.server.sql('select pg_sleep(0.2)')
+  await fixture.server.sql('select pg_sleep(0.2)') // twice the timeout
 
-  const endOfAnyLog = 2n ** 64n
+  const beyondAnyLsn = 2n ** 64n
   let receivedRows = 0
   while (receivedRows < rowCount) {
-    const batch = await stream.peek(endOfAnyLog)
+    const batch = await stream.peek(beyondAnyLsn)
     receivedRows += batch.messages.filter(({ length }) => length > 100_000).length
     stream.confirm(batch)
   }

@@ -1,5 +1,4 @@
-// How failures of the socket and of the pool are reported.
-
+// How the driver reports a broken socket, and whether the warning about a lost lease blames the pool or the server.
 import pg from 'pg'
 import type { Sql } from 'postgres'
 import { expect, it, onTestFinished } from 'vitest'
@@ -7,74 +6,89 @@ import { fullPoolWarning, loseLease, NO_RESPONSE_WARNING } from '../../shared/lo
 import { clientKinds } from '../clients.js'
 import { acquireOrThrow, captureError, makeAcquireRequest, PostgresFixture } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 
-// Errors of the socket have codes too, and some look like a SQLSTATE.
+// These socket errors have five-letter codes, like a SQLSTATE. A real SQLSTATE would mean that nothing was applied.
 it.each(['EPIPE', 'EPERM'])(
-  '%s after an acquire was sent: the outcome is unknown, and the connection ends',
+  'after %s on an acquire that was sent, the outcome is unknown and the connection is closed',
   async (code) => {
-    let isBroken = false
-    class LosingAnswers extends pg.Client {
+    let isSocketBroken = false
+    /** Runs each query on the server, but replaces its response with a socket error. */
+    class ResponseLosingClient extends pg.Client {
       override query(...args: never[]): never {
-        const answer = (super.query as (...args: never[]) => Promise<unknown>)(...args)
+        const response = (super.query as (...args: never[]) => Promise<unknown>)(...args)
         const error = Object.assign(new Error(`write ${code}`), { code, syscall: 'write' })
-        return (isBroken ? answer.then(() => Promise.reject(error)) : answer) as never
+        return (isSocketBroken ? response.then(() => Promise.reject(error)) : response) as never
       }
     }
-    await acquireOrThrow(bench.createStore(), `first ${code}`, 'a')
-    const pool = bench.createPool({ Client: LosingAnswers as never })
-    isBroken = true
-    expect(await captureError(bench.createStore({}, pool).acquire(makeAcquireRequest(code, 'a')))).toMatchObject({
-      outcome: 'unknown',
-    })
+    await acquireOrThrow(fixture.createStore(), `first ${code}`, 'a') // creates the tables
+    const pool = fixture.createPool({ Client: ResponseLosingClient as never })
+
+    isSocketBroken = true
+    const error = await captureError(fixture.createStore({}, pool).acquire(makeAcquireRequest(code, 'a')))
+
+    expect(error).toMatchObject({ outcome: 'unknown' })
     expect(pool.totalCount).toBe(0)
-    expect(await bench.createStore().inspect(code)).toMatchObject({ state: 'held' })
+    expect(await fixture.createStore().inspect(code)).toMatchObject({ state: 'held' })
   },
 )
 
+// The renewal fails at Holdfast's own timeout, unless the pool has a shorter one. 0 turns the pool's timeout off.
 it.each([
   [0, 'timeout', 'unknown'],
   [60_000, 'timeout', 'unknown'],
   [20, 'error', 'none'],
 ] as const)(
-  'a lease lost to a full pg pool with connectionTimeoutMillis %i names the pool',
-  async (ms, failsBy, outcome) => {
-    const pool = bench.createPool({ max: 1 })
-    const lost = await loseLease(bench.createStore({}, pool), failsBy, async () => {
-      const taken = await pool.connect()
-      onTestFinished(() => taken.release())
-      pool.options.connectionTimeoutMillis = ms
+  'if a lease is lost because a pg pool with connectionTimeoutMillis %i is full, the warning blames the pool',
+  async (poolTimeoutMs, failsBy, outcome) => {
+    const pool = fixture.createPool({ max: 1 })
+
+    const loss = await loseLease(fixture.createStore({}, pool), failsBy, async () => {
+      const onlyConnection = await pool.connect()
+      onTestFinished(() => onlyConnection.release())
+      pool.options.connectionTimeoutMillis = poolTimeoutMs
     })
-    expect(lost).toEqual({ outcome, warning: expect.stringMatching(fullPoolWarning('pg')) })
+
+    expect(loss).toEqual({ outcome, warning: expect.stringMatching(fullPoolWarning('pg')) })
   },
 )
 
 it.each(clientKinds.filter(({ name }) => name !== 'pg'))(
-  'a lease lost to a full pool of $name names the pool',
-  async (kind) => {
-    const { client } = bench.closeAfterSuite(kind.open(bench.server.url, 1))
-    const store = bench.createStore({}, client)
-    const lost = await loseLease(store, 'timeout', async () => {
-      const taken = await (client as unknown as Sql).reserve()
-      onTestFinished(() => taken.release())
+  'if a lease is lost because a $name pool is full, the warning and the renewal error blame the pool',
+  async (clientKind) => {
+    const { client } = fixture.closeAfterSuite(clientKind.open(fixture.server.url, 1))
+    const store = fixture.createStore({}, client)
+
+    const loss = await loseLease(store, 'timeout', async () => {
+      const onlyConnection = await (client as unknown as Sql).reserve()
+      onTestFinished(() => onlyConnection.release())
     })
-    const message = expect.stringMatching(fullPoolWarning('postgres.js'))
-    expect(lost).toEqual({ outcome: 'unknown', warning: message })
-    const renewal = bench
+    const fullPoolMessage = expect.stringMatching(fullPoolWarning('postgres.js'))
+    expect(loss).toEqual({ outcome: 'unknown', warning: fullPoolMessage })
+
+    const renewal = fixture
       .createStore({}, client)
       .renew([{ key: 'k', claim: 'a', ttlMs: 1, last: true }], { timeoutMs: 20 })
-    expect(await captureError(renewal)).toMatchObject({ outcome: 'unknown', message })
+    expect(await captureError(renewal)).toMatchObject({ outcome: 'unknown', message: fullPoolMessage })
   },
 )
 
-it.each(clientKinds)('a lease lost to a slow server does not blame the pool of $name', async (kind) => {
-  const { client } = bench.closeAfterSuite(kind.open(bench.server.url, 5))
-  // Opens all connections, because postgres.js also counts a query as queued while its connection opens.
-  if (typeof client === 'function') await Promise.all([1, 2, 3, 4, 5].map(() => client.unsafe('select 1')))
-  const session = await bench.connect()
-  const { warning } = await loseLease(bench.createStore({ schema: 'public', table: 'slow' }, client), 'timeout', () =>
-    session.query('begin; lock slow'),
-  )
-  await session.query('rollback')
-  expect(warning).toContain(NO_RESPONSE_WARNING)
-})
+it.each(clientKinds)(
+  'if a lease is lost because the server is slow, the warning blames the server, not the $name pool',
+  async (clientKind) => {
+    const { client } = fixture.closeAfterSuite(clientKind.open(fixture.server.url, 5))
+    // Opens all connections, because postgres.js also counts a query as queued while its connection opens.
+    if (typeof client === 'function') await Promise.all([1, 2, 3, 4, 5].map(() => client.unsafe('select 1')))
+    const locker = await fixture.connect()
+
+    // A lock on the lease table stalls the renewal.
+    const { warning } = await loseLease(
+      fixture.createStore({ schema: 'public', table: 'slow' }, client),
+      'timeout',
+      () => locker.query('begin; lock slow'),
+    )
+    await locker.query('rollback')
+
+    expect(warning).toContain(NO_RESPONSE_WARNING)
+  },
+)

@@ -1,4 +1,6 @@
-// An HTTP API is enabled after the tables were created. A restart hides them, or warns about those that stay exposed.
+// An HTTP API such as Supabase's is enabled after Holdfast's tables were created. At its next start, each feature hides
+// its tables from the API's role `anon` with row security, or warns about those that stay exposed. The first attempt is
+// a single background request. If that fails, a second attempt hides the tables one at a time.
 import type pg from 'pg'
 import postgres from 'postgres'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
@@ -26,255 +28,318 @@ import { beginTransaction } from '../blocking.js'
 import { createPgPool, getClientKind } from '../clients.js'
 import { acquireOrThrow, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const LEASE_TABLE_COUNT = 5
+
+const fixture = PostgresFixture.forSuite()
 let admin: pg.Pool
 let bouncer: PgBouncer
 
+// The role `app` owns no table, so it cannot hide one. `policy_log` records which transaction has hidden each table.
 beforeAll(async () => {
-  admin = bench.createPool()
+  admin = fixture.createPool()
   await admin.query(`create role anon; create role app;
     create table policy_log (xid bigint, policy text);
     create function log_policy() returns event_trigger language plpgsql security definer as
       'begin insert into policy_log select txid_current(), object_identity from pg_event_trigger_ddl_commands(); end';
     create event trigger log_policy on ddl_command_end when tag in ('CREATE POLICY') execute function log_policy()`)
-  bouncer = await PgBouncer.start(bench.server)
+  bouncer = await PgBouncer.start(fixture.server)
 })
 afterAll(() => bouncer?.stop())
 
-// The journal accepts no lenient clock, and a timeout on a busy machine would add a second attempt.
+// A timeout on a busy machine would add a second attempt. The journal accepts no lenient clock, so the timeout itself
+// is raised.
 beforeAll(() => {
-  const timeout = vi.spyOn(MIGRATION_CALL, 'timeoutMs', 'get').mockReturnValue(30_000)
-  return () => timeout.mockRestore()
+  const timeoutSpy = vi.spyOn(MIGRATION_CALL, 'timeoutMs', 'get').mockReturnValue(30_000)
+  return () => timeoutSpy.mockRestore()
 })
 
-type Start = (client: PostgresClient, schema: string) => Promise<unknown>
+/** Sets up a feature as a new process would, and makes its first call. */
+type StartFeature = (client: PostgresClient, schema: string) => Promise<unknown>
 
-const leases: Start = (client, schema) =>
-  acquireOrThrow(bench.createStore({ schema, listen: false, clock: createLenientClock() }, client), uniqueName(), 'a')
-const records: Start = (client, schema) =>
+const startLeases: StartFeature = (client, schema) =>
+  acquireOrThrow(fixture.createStore({ schema, listen: false, clock: createLenientClock() }, client), uniqueName(), 'a')
+
+const startRecords: StartFeature = (client, schema) =>
   once(
     postgresRecords(client, { schema, clock: createLenientClock() }),
     { key: uniqueName(), fingerprint: 'a' },
     () => 1,
   )
-const journal: Start = (client, schema) =>
+
+const startJournal: StartFeature = (client, schema) =>
   (postgresJournal(client, { schema, save: async () => {} }) as JournalBackend<string, string>).append(
     { namespace: 'n', prefix: '', meets: [] },
     [{ name: 'k', text: '["k","v"]', needs: [] }],
   )
-const changes: Start = async (client, schema) => {
-  const [cache, table] = [createCache(), `followed_${schema}`]
+
+const startChanges: StartFeature = async (client, schema) => {
+  const cache = createCache()
+  const table = `followed_${schema}`
   await admin.query(`create table if not exists ${table} (id int primary key)`)
   await cache.follow(postgresChanges(client, { schema }), { [table]: () => {} })
   await cache.close()
 }
-const install: Start = (client, schema) => bench.createStore({ schema, clock: createLenientClock() }, client).install()
 
-/** With one connection, a feature's own statements cannot lock a table while it is being hidden. */
-function poolAs(role = 'postgres'): pg.Pool {
-  const pool = createPgPool(bench.server.url, { max: 1, options: `-c role=${role}` })
+const installLeases: StartFeature = (client, schema) =>
+  fixture.createStore({ schema, clock: createLenientClock() }, client).install()
+
+/** The pool has one connection, so that a feature's own statements cannot lock a table while it is being hidden. */
+function createPoolAs(role = 'postgres'): pg.Pool {
+  const pool = createPgPool(fixture.server.url, { max: 1, options: `-c role=${role}` })
   onTestFinished(() => (pool.ending ? undefined : pool.end()))
   return pool
 }
 
 /** Runs `start`, waits for the migration that it leaves in the background, and returns the number of its requests. */
-async function restart(start: Start, client: PostgresClient, schema: string): Promise<number> {
+async function startAndMigrate(start: StartFeature, client: PostgresClient, schema: string): Promise<number> {
   const spies = [vi.spyOn(PostgresDriver.prototype, 'run'), vi.spyOn(PostgresDriver.prototype, 'script')]
   onTestFinished(() => spies.forEach((spy) => void spy.mockRestore()))
   for (const spy of spies) spy.mockClear()
+
   await start(client, schema)
   await waitUntil('the end of the background work', async () => {
     await new Promise(setImmediate)
     return spies.every(({ mock }) => mock.settledResults.every(({ type }) => type !== 'incomplete'))
   })
+
   const labels = spies.flatMap(({ mock }) => mock.calls.map(([, call]) => call.label))
   return labels.filter((label) => label.includes('migration')).length
 }
 
 /** Returns a new schema with the feature's tables, which were created before the API's role existed. */
-async function exposedSchema(start: Start): Promise<string> {
+async function createExposedSchema(start: StartFeature): Promise<string> {
   const schema = uniqueName('api')
   await admin.query('alter role anon rename to not_yet')
-  await restart(start, poolAs(), schema)
+  await startAndMigrate(start, createPoolAs(), schema)
   await admin.query(`alter role not_yet rename to anon;
     grant all on schema ${schema} to anon, app; grant all on all tables in schema ${schema} to anon, app`)
   return schema
 }
 
-async function openIn(schema: string): Promise<string[]> {
+/** Lists the tables without row security, in alphabetical order. */
+async function listOpenTables(schema: string): Promise<string[]> {
   const { rows } = await admin.query('select tablename from pg_tables where schemaname = $1 and not rowsecurity', [
     schema,
   ])
   return rows.map(({ tablename }) => `${schema}.${tablename}`).sort()
 }
 
+/** The lease tables, in the order in which they are hidden. */
 const leaseTables = (schema: string) =>
   leaseTableNames(buildNames({ schema })).map((table) => table.replaceAll('"', ''))
-const lockLikeBackup = (tables: readonly string[]) =>
-  beginTransaction(bench, `lock ${tables.join()} in access share mode`)
-const lockInstallation = (schema: string) =>
-  beginTransaction(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [buildNames({ schema }).channel])
 
-/** Returns a function that lists the tables in the warnings about `schema`. */
+/** Takes the lock that pg_dump holds. It allows reads and writes, but keeps a table from being hidden. */
+const lockLikeBackup = (tables: readonly string[]) =>
+  beginTransaction(fixture, `lock ${tables.join()} in access share mode`)
+
+/** Takes the advisory lock that a process holds while it installs or hides the lease tables. */
+const lockInstallation = (schema: string) =>
+  beginTransaction(fixture, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [buildNames({ schema }).channel])
+
+/** Returns a function that lists the tables in the warnings about `schema`, in alphabetical order. */
 function watchWarnings(schema: string): () => string[] {
-  const printed = captureWarnings()
+  const warnings = captureWarnings()
   return () =>
-    printed
+    warnings
       .filter((line) => line.includes('HOLDFAST_SCHEMA_OUTDATED'))
       .flatMap((line) => line.match(new RegExp(`${schema}\\.\\w+`, 'g')) ?? [])
       .sort()
 }
 
-describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
+const ALL_FEATURES = Object.entries({
+  leases: startLeases,
+  records: startRecords,
+  journal: startJournal,
+  changes: startChanges,
+})
+const LEASE_STARTS = Object.entries({ 'a first acquire': startLeases, 'install()': installLeases })
+
+describe.each(['pg', 'postgres.js'] as const)('%s', (clientName) => {
   describe.each(['directly', 'through PgBouncer'])('connected %s', (route) => {
     function connect(): PostgresClient {
-      const { client, close } = getClientKind(kind).open(route === 'directly' ? bench.server.url : bouncer.url, 1)
+      const { client, close } = getClientKind(clientName).open(
+        route === 'directly' ? fixture.server.url : bouncer.url,
+        1,
+      )
       onTestFinished(async () => void (await close()))
       return client
     }
 
-    it.each(Object.entries({ leases, records, journal, changes }))(
-      'a start of the %s hides the tables in one request',
-      async (_, start) => {
-        const schema = await exposedSchema(start)
-        expect(await restart(start, connect(), schema)).toBe(1)
-        expect(await openIn(schema)).toEqual([])
-        expect(await restart(start, connect(), schema)).toBe(1)
-      },
-    )
+    it.each(ALL_FEATURES)('starting the %s hides the exposed tables in one request', async (_, start) => {
+      const schema = await createExposedSchema(start)
 
-    it.each(Object.entries({ leases, install }))(
-      '%s: each table is hidden in its own transaction',
-      async (_, start) => {
-        const schema = await exposedSchema(start)
-        await restart(start, connect(), schema)
-        const transactions = 'select distinct xid from policy_log where policy like $1'
-        expect((await admin.query(transactions, [`% ${schema}.%`])).rowCount).toBe(5)
-      },
-    )
-
-    it.each(Object.entries({ leases, install }))(
-      '%s: hiding stops at a locked table, with a warning',
-      async (_, start) => {
-        const schema = await exposedSchema(start)
-        const [warned, remaining] = [watchWarnings(schema), leaseTables(schema).slice(2)]
-        await lockLikeBackup(remaining.slice(0, 1))
-        await restart(start, connect(), schema)
-        expect(await openIn(schema)).toEqual(remaining.sort())
-        expect(warned()).toEqual(remaining)
-      },
-    )
-
-    it.each([
-      { role: 'postgres', open: 0 },
-      { role: 'app', open: 5 },
-    ])("a start as $role inside the application's transaction keeps its writes", async ({ role, open }) => {
-      const [schema, client, orders] = [await exposedSchema(leases), connect(), uniqueName('orders')]
-      const application = createClientExecutor(client)
-      await admin.query(`create table ${orders} (id int)`)
-      await application.query('begin')
-      await application.query(`insert into ${orders} values (1)`)
-      await application.query(`set local role ${role}`)
-      await restart(leases, client, schema)
-      await application.query('commit')
-      expect((await admin.query(`select id from ${orders}`)).rows).toEqual([{ id: 1 }])
-      expect(await openIn(schema)).toHaveLength(open)
+      expect(await startAndMigrate(start, connect(), schema), 'requests of the first start').toBe(1)
+      expect(await listOpenTables(schema)).toEqual([])
+      expect(await startAndMigrate(start, connect(), schema), 'requests of the second start').toBe(1)
     })
 
+    // Locking several tables at once could deadlock with lease calls.
+    it.each(LEASE_STARTS)('%s hides each lease table in its own transaction', async (_, start) => {
+      const schema = await createExposedSchema(start)
+
+      await startAndMigrate(start, connect(), schema)
+
+      const transactionsSql = 'select distinct xid from policy_log where policy like $1'
+      expect((await admin.query(transactionsSql, [`% ${schema}.%`])).rowCount).toBe(LEASE_TABLE_COUNT)
+    })
+
+    it.each(LEASE_STARTS)('%s stops hiding at a locked table, and warns about the remaining ones', async (_, start) => {
+      const schema = await createExposedSchema(start)
+      const warnedTables = watchWarnings(schema)
+      const remainingTables = leaseTables(schema).slice(2)
+      await lockLikeBackup(remainingTables.slice(0, 1))
+
+      await startAndMigrate(start, connect(), schema)
+
+      expect(await listOpenTables(schema)).toEqual(remainingTables.sort())
+      expect(warnedTables()).toEqual(remainingTables)
+    })
+
+    it.each([
+      { role: 'postgres', openCount: 0 },
+      { role: 'app', openCount: LEASE_TABLE_COUNT },
+    ])(
+      "a start as $role inside the application's transaction keeps that transaction's writes",
+      async ({ role, openCount }) => {
+        const schema = await createExposedSchema(startLeases)
+        const client = connect()
+        const ordersTable = uniqueName('orders')
+        const application = createClientExecutor(client)
+        await admin.query(`create table ${ordersTable} (id int)`)
+
+        // The client has one connection, so Holdfast's statements run inside this transaction.
+        await application.query('begin')
+        await application.query(`insert into ${ordersTable} values (1)`)
+        await application.query(`set local role ${role}`)
+        await startAndMigrate(startLeases, client, schema)
+        await application.query('commit')
+
+        expect((await admin.query(`select id from ${ordersTable}`)).rows).toEqual([{ id: 1 }])
+        expect(await listOpenTables(schema)).toHaveLength(openCount)
+      },
+    )
+
     it("a start stops waiting for the installation's lock, warns, and frees its connection", async () => {
-      const schema = await exposedSchema(leases)
-      const [warned, client] = [watchWarnings(schema), connect()]
+      const schema = await createExposedSchema(startLeases)
+      const warnedTables = watchWarnings(schema)
+      const client = connect()
       await lockInstallation(schema)
-      await restart(leases, client, schema)
-      expect(warned()).toEqual(leaseTables(schema).sort())
+
+      await startAndMigrate(startLeases, client, schema)
+
+      expect(warnedTables()).toEqual(leaseTables(schema).sort())
+      // The only connection is usable again, and has its default lock timeout.
       expect((await createClientExecutor(client).query('show lock_timeout')).rows).toEqual([['0']])
     })
   })
 })
 
-describe.each(Object.entries({ leases, records, journal, changes }))('a start of the %s', (_, start) => {
-  it('warns about tables of another role', async () => {
-    const schema = await exposedSchema(start)
-    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
-    await restart(start, poolAs('app'), schema)
-    expect(warned()).toEqual(tables)
+describe.each(ALL_FEATURES)('the %s', (_, start) => {
+  it('a start warns about exposed tables that another role owns', async () => {
+    const schema = await createExposedSchema(start)
+    const warnedTables = watchWarnings(schema)
+    const exposedTables = await listOpenTables(schema)
+
+    await startAndMigrate(start, createPoolAs('app'), schema)
+
+    expect(warnedTables()).toEqual(exposedTables)
   })
 
-  it('neither retries nor warns if the API has no privilege on the tables of another role', async () => {
-    const schema = await exposedSchema(start)
-    const warned = watchWarnings(schema)
+  it('a start neither retries nor warns if the API has no privilege on the tables that another role owns', async () => {
+    const schema = await createExposedSchema(start)
+    const warnedTables = watchWarnings(schema)
     await admin.query(`revoke all on all tables in schema ${schema} from anon`)
-    expect(await restart(start, poolAs('app'), schema)).toBe(1)
-    expect(warned()).toEqual([])
+
+    const requestCount = await startAndMigrate(start, createPoolAs('app'), schema)
+
+    expect(requestCount).toBe(1)
+    expect(warnedTables()).toEqual([])
   })
 })
 
-it.each(Object.entries({ records, journal }))(
-  'a start of the %s adds the marker of a table that it cannot hide',
+// A marker is an empty function that proves that a table once existed. The same request adds it and hides the table.
+it.each(Object.entries({ records: startRecords, journal: startJournal }))(
+  'starting the %s adds a missing marker even if the table cannot be hidden',
   async (_, start) => {
-    const schema = await exposedSchema(start)
-    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
-    const markers = `select oid::regproc::text as name from pg_proc where pronamespace = '${schema}'::regnamespace`
-    const { rows } = await admin.query(markers)
-    await admin.query(`drop function ${rows[0].name}`)
-    await lockLikeBackup(tables)
-    await restart(start, poolAs(), schema)
-    expect((await admin.query(markers)).rows).toEqual(rows)
-    expect(warned()).toEqual(tables)
+    const schema = await createExposedSchema(start)
+    const warnedTables = watchWarnings(schema)
+    const exposedTables = await listOpenTables(schema)
+    const markersSql = `select oid::regproc::text as name from pg_proc where pronamespace = '${schema}'::regnamespace`
+    const { rows: markers } = await admin.query(markersSql)
+    await admin.query(`drop function ${markers[0].name}`)
+    await lockLikeBackup(exposedTables)
+
+    await startAndMigrate(start, createPoolAs(), schema)
+
+    expect((await admin.query(markersSql)).rows).toEqual(markers)
+    expect(warnedTables()).toEqual(exposedTables)
   },
 )
 
-it.each(Object.entries({ leases, install }))(
-  "%s: another role's table does not keep the later ones exposed",
-  async (_, start) => {
-    const schema = await exposedSchema(start)
-    const [warned, [first, ...others]] = [watchWarnings(schema), leaseTables(schema)]
-    for (const table of others) await admin.query(`alter table ${table} owner to app`)
-    await restart(start, poolAs('app'), schema)
-    expect([await openIn(schema), warned()]).toEqual([[first], [first]])
-  },
-)
+it.each(LEASE_STARTS)('%s skips a table that another role owns, and hides the later ones', async (_, start) => {
+  const schema = await createExposedSchema(start)
+  const warnedTables = watchWarnings(schema)
+  const [firstTable, ...laterTables] = leaseTables(schema)
+  for (const table of laterTables) await admin.query(`alter table ${table} owner to app`)
 
-it('the warning of a start leaves out a table on which the API has no privilege', async () => {
-  const schema = await exposedSchema(leases)
-  const [warned, [first, ...others]] = [watchWarnings(schema), leaseTables(schema)]
-  await admin.query(`revoke all on ${first} from anon`)
-  await restart(leases, poolAs('app'), schema)
-  expect(warned()).toEqual(others.sort())
+  await startAndMigrate(start, createPoolAs('app'), schema)
+
+  expect(await listOpenTables(schema)).toEqual([firstTable])
+  expect(warnedTables()).toEqual([firstTable])
 })
 
-it("a second attempt that times out inside the application's transaction leaves it usable", async () => {
-  const schema = await exposedSchema(leases)
-  const [warned, pool] = [watchWarnings(schema), poolAs()]
+it('the warning about exposed tables leaves out a table on which the API has no privilege', async () => {
+  const schema = await createExposedSchema(startLeases)
+  const warnedTables = watchWarnings(schema)
+  const [firstTable, ...otherTables] = leaseTables(schema)
+  await admin.query(`revoke all on ${firstTable} from anon`)
+
+  await startAndMigrate(startLeases, createPoolAs('app'), schema)
+
+  expect(warnedTables()).toEqual(otherTables.sort())
+})
+
+it("a second hiding attempt that times out in the application's transaction does not abort it", async () => {
+  const schema = await createExposedSchema(startLeases)
+  const warnedTables = watchWarnings(schema)
+  const pool = createPoolAs()
   await lockInstallation(schema)
-  // The BEGIN queues behind the first attempt.
-  await restart(() => leases(pool, schema).then(() => pool.query('begin')), pool, schema)
+
+  // The BEGIN queues behind the first attempt, so the second attempt runs inside the transaction.
+  await startAndMigrate(() => startLeases(pool, schema).then(() => pool.query('begin')), pool, schema)
+
+  // An aborted transaction would respond with ROLLBACK.
   expect((await pool.query('commit')).command).toBe('COMMIT')
-  expect(warned()).toEqual(leaseTables(schema).sort())
+  expect(warnedTables()).toEqual(leaseTables(schema).sort())
 })
 
 // postgres.js pipelines concurrent statements, and PgBouncer 1.18 can then drop a response.
-it('a start of the changes sends no statement while it hides its tables', async () => {
+it('a change log that is starting sends no other statement while it hides its tables', async () => {
   const { run } = PostgresDriver.prototype
-  const schema = await exposedSchema(changes)
+  const schema = await createExposedSchema(startChanges)
   const { mock: scripts } = vi.spyOn(PostgresDriver.prototype, 'script')
-  const overlapping: string[] = []
+  const sentDuringScript: string[] = []
   vi.spyOn(PostgresDriver.prototype, 'run').mockImplementation(function (this: PostgresDriver, statement, call) {
-    if (scripts.settledResults.some(({ type }) => type === 'incomplete')) overlapping.push(call.label)
+    if (scripts.settledResults.some(({ type }) => type === 'incomplete')) sentDuringScript.push(call.label)
     return run.call(this, statement, call)
   })
-  expect(await restart(changes, poolAs(), schema)).toBe(1)
-  expect(overlapping).toEqual([])
+
+  const requestCount = await startAndMigrate(startChanges, createPoolAs(), schema)
+
+  expect(requestCount).toBe(1)
+  expect(sentDuringScript).toEqual([])
 })
 
-it.each(Object.entries({ leases, records, journal }))(
+it.each(Object.entries({ leases: startLeases, records: startRecords, journal: startJournal }))(
   'postgres.js 3 through PgBouncer: no query is pipelined while a start of the %s waits for a locked table',
   async (_, start) => {
-    const schema = await exposedSchema(start)
-    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
+    const schema = await createExposedSchema(start)
+    const warnedTables = watchWarnings(schema)
+    const exposedTables = await listOpenTables(schema)
     const sql = postgres(bouncer.url, { max: 1, prepare: false, onnotice: () => {} })
     onTestFinished(() => sql.end({ timeout: 0 }))
-    await lockLikeBackup(tables)
+    await lockLikeBackup(exposedTables)
+
     const spies = [vi.spyOn(PostgresDriver.prototype, 'run'), vi.spyOn(PostgresDriver.prototype, 'script')]
     const isMigrating = () =>
       spies.some(({ mock }) =>
@@ -284,51 +349,62 @@ it.each(Object.entries({ leases, records, journal }))(
       )
 
     await start(sql, schema)
-    // The warning follows the last request of the second attempt.
-    while (warned().length === 0) {
+
+    // The application keeps sending queries until the warning, which follows the last request of the second attempt.
+    while (warnedTables().length === 0) {
       await new Promise(setImmediate)
       const query = sql`select ${1}::int as one`.execute()
       await Promise.resolve() // lets the driver send or queue the query
       if (isMigrating()) expect(isQueued(query as object)).toBe(true)
       expect(await query).toEqual([{ one: 1 }])
     }
-    expect(warned()).toEqual(tables)
+    expect(warnedTables()).toEqual(exposedTables)
   },
 )
 
-type Use = (client: PostgresClient, schema: string, clock: Clock) => Promise<{ close(): Promise<void> }>
+/** Creates a store and makes one call, which starts hiding its tables in the background. */
+type OpenAndUse = (client: PostgresClient, schema: string, clock: Clock) => Promise<{ close(): Promise<void> }>
 
-const usedStore: Use = async (client, schema, clock) => {
-  const store = bench.createStore({ schema, listen: false, clock }, client)
+const openAndUseLeases: OpenAndUse = async (client, schema, clock) => {
+  const store = fixture.createStore({ schema, listen: false, clock }, client)
   await acquireOrThrow(store, uniqueName(), 'a')
   return store
 }
-const usedRecords: Use = async (client, schema, clock) => {
+
+const openAndUseRecords: OpenAndUse = async (client, schema, clock) => {
   const store = postgresRecords(client, { schema, clock })
   await once(store, { key: uniqueName(), fingerprint: 'a' }, () => 1)
   return store
 }
 
-// postgres.js 3 queues queries behind the hiding, and `sql.end()` would not wait for them.
+// postgres.js 3 queues queries behind the requests that hide the tables, and `sql.end()` would not wait for them.
 describe.each([
-  { name: 'leases', start: leases, use: usedStore },
-  { name: 'records', start: records, use: usedRecords },
-])('closing the $name', ({ start, use }) => {
-  it('waits for the last attempt to hide the tables', async () => {
-    const schema = await exposedSchema(start)
-    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
-    await lockLikeBackup(tables)
-    await (await use(poolAs(), schema, createLenientClock())).close()
+  { name: 'leases', start: startLeases, openAndUse: openAndUseLeases },
+  { name: 'records', start: startRecords, openAndUse: openAndUseRecords },
+])('closing the $name', ({ start, openAndUse }) => {
+  it('close() waits for the last attempt to hide the tables', async () => {
+    const schema = await createExposedSchema(start)
+    const warnedTables = watchWarnings(schema)
+    const exposedTables = await listOpenTables(schema)
+    await lockLikeBackup(exposedTables)
+
+    const store = await openAndUse(createPoolAs(), schema, createLenientClock())
+    await store.close()
+
+    // The warning follows the last attempt, and Node emits warnings asynchronously.
     await new Promise(setImmediate)
-    expect(warned()).toEqual(tables)
+    expect(warnedTables()).toEqual(exposedTables)
   })
 
-  it('stops waiting for a request that never ends', async () => {
-    const schema = await exposedSchema(start)
-    const script = vi.spyOn(PostgresDriver.prototype, 'script').mockClear()
-    onTestFinished(() => script.mockRestore())
-    script.mockReturnValueOnce(new Promise(() => {}))
-    await (await use(poolAs(), schema, systemClock)).close()
-    expect(script.mock.settledResults).toMatchObject([{ type: 'incomplete' }])
+  it('close() resolves even if the request that hides the tables never finishes', async () => {
+    const schema = await createExposedSchema(start)
+    const scriptSpy = vi.spyOn(PostgresDriver.prototype, 'script').mockClear()
+    onTestFinished(() => scriptSpy.mockRestore())
+    scriptSpy.mockReturnValueOnce(new Promise(() => {}))
+
+    const store = await openAndUse(createPoolAs(), schema, systemClock)
+    await store.close()
+
+    expect(scriptSpy.mock.settledResults).toMatchObject([{ type: 'incomplete' }])
   })
 })
