@@ -1,5 +1,5 @@
-// A database like those of Supabase, which offers the tables in `public` over HTTP: the roles anon and authenticated
-// get all privileges on each new table.
+// Supabase exposes the tables in `public` over HTTP, and grants its API roles, anon and authenticated, all privileges
+// on each new table. Holdfast must hide its tables from these roles, and keep them usable for all other roles.
 import { beforeAll, expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
@@ -15,78 +15,100 @@ import {
   waitForIdlePool,
 } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
-const as = (role: string) => bench.createPool({ options: `-c role=${role}` })
+const INSUFFICIENT_PRIVILEGE = '42501'
+
+const fixture = PostgresFixture.forSuite()
+const createPoolAs = (role: string) => fixture.createPool({ options: `-c role=${role}` })
 
 beforeAll(async () => {
-  // What was made before: tables of an earlier version, open as they were.
-  const { server } = bench
-  await postgresStore(bench.createPool(), { table: 'old' }).install()
-  await postgresRecords(bench.createPool(), { table: 'old_record' }).install()
-  await postgresFence({ table: 'old_fence' }).install(bench.createPool())
-  await server.sql(`create role anon; create role authenticated; create role service_role bypassrls; create role colleague;
+  // These tables are created before the API roles exist, so they are exposed, like those of an earlier version.
+  const { server } = fixture
+  await postgresStore(fixture.createPool(), { table: 'old' }).install()
+  await postgresRecords(fixture.createPool(), { table: 'old_record' }).install()
+  await postgresFence({ table: 'old_fence' }).install(fixture.createPool())
+
+  // The privileges that Supabase sets up. `colleague` is an ordinary role, which gets the same ones.
+  await server.sql(`create role anon; create role authenticated; create role service_role bypassrls;
+    create role colleague;
     grant all on all tables in schema public to anon, authenticated, colleague;
     alter default privileges in schema public grant all on tables to anon, authenticated, service_role, colleague;
     alter default privileges in schema public grant all on functions to anon, authenticated, service_role, colleague`)
 })
 
-/** What one of the roles of the API can read and do with the tables. */
-async function seenBy(role: string, table: string) {
-  const pool = as(role)
-  const rows = await pool.query(`select claim from ${table}`).then(
-    (answer) => answer.rows.length,
+/** Tries to read the claims in a lease table, and to acquire a lease. A failed attempt gives its SQLSTATE. */
+async function tryAccessAs(role: string, table: string) {
+  const pool = createPoolAs(role)
+  const visibleClaims = await pool.query(`select claim from ${table}`).then(
+    (result) => result.rows.length,
     (error) => error.code,
   )
-  const granted = await pool
+  const acquire = await pool
     .query(`select * from ${table}_v2_acquire('{"k":["theirs"],"c":["x"],"h":["x"],"t":[1000],"p":[0]}', '50')`)
     .then(
       () => 'granted',
       (error) => error.code,
     )
-  return { rows, granted }
+  return { visibleClaims, acquire }
 }
 
-it.each(['anon', 'authenticated'])('the role %s can neither read claims nor acquire a lease', async (role) => {
+it.each(['anon', 'authenticated'])('the API role %s can neither read new tables nor acquire a lease', async (role) => {
   const table = uniqueName('leases')
-  const store = bench.createStore({ table })
+  const store = fixture.createStore({ table })
   await acquireOrThrow(store, 'held', 'secret')
-  expect(await seenBy(role, table)).toEqual({ rows: '42501', granted: '42501' })
-  const [records, fence] = [uniqueName('records'), uniqueName('fence')]
-  await postgresRecords(bench.createPool(), { table: records }).install()
-  await postgresFence({ table: fence }).install(bench.createPool())
-  for (const other of [`${table}_waiter`, `${table}_holder`, `${table}_ended`, records, fence]) {
-    expect(await captureError(as(role).query(`select from ${other}`))).toMatchObject({ code: '42501' })
+
+  expect(await tryAccessAs(role, table)).toEqual({
+    visibleClaims: INSUFFICIENT_PRIVILEGE,
+    acquire: INSUFFICIENT_PRIVILEGE,
+  })
+
+  const recordTable = uniqueName('records')
+  const fenceTable = uniqueName('fence')
+  await postgresRecords(fixture.createPool(), { table: recordTable }).install()
+  await postgresFence({ table: fenceTable }).install(fixture.createPool())
+
+  for (const otherTable of [`${table}_waiter`, `${table}_holder`, `${table}_ended`, recordTable, fenceTable]) {
+    const error = await captureError(createPoolAs(role).query(`select from ${otherTable}`))
+    expect(error, otherTable).toMatchObject({ code: INSUFFICIENT_PRIVILEGE })
   }
 })
 
-it('the tables stay closed when such a role is granted all privileges later', async () => {
+it('an API role that is granted all privileges later still sees no claim and cannot acquire a lease', async () => {
   const table = uniqueName('leases')
-  const pool = bench.createPool()
-  await acquireOrThrow(bench.createStore({ table }, pool), 'held', 'secret')
+  const pool = fixture.createPool()
+  await acquireOrThrow(fixture.createStore({ table }, pool), 'held', 'secret')
   await waitForIdlePool(pool)
-  await bench.server.sql('grant all on all tables in schema public to anon')
-  expect(await seenBy('anon', table)).toEqual({ rows: 0, granted: '42501' })
+
+  await fixture.server.sql('grant all on all tables in schema public to anon')
+
+  // The query is now allowed, but row security hides the lease.
+  expect(await tryAccessAs('anon', table)).toEqual({ visibleClaims: 0, acquire: INSUFFICIENT_PRIVILEGE })
 })
 
-it('tables from before such a role existed are closed when a process first uses them', async () => {
-  expect((await as('anon').query('select * from old, old_record, old_fence')).rows).toEqual([])
+it('tables that are older than the API roles are hidden from them when a process first uses the tables', async () => {
+  // At first, the API role may query them.
+  expect((await createPoolAs('anon').query('select * from old, old_record, old_fence')).rows).toEqual([])
+
   // The store gives up if a table is in use. With one connection, its pruning and the next queries wait their turn.
-  const [pool, clock] = [bench.createPool({ max: 1 }), createLenientClock()]
-  await acquireOrThrow(bench.createStore({ table: 'old', clock }, pool), 'held', 'secret')
+  const pool = fixture.createPool({ max: 1 })
+  const clock = createLenientClock()
+  await acquireOrThrow(fixture.createStore({ table: 'old', clock }, pool), 'held', 'secret')
   await once(postgresRecords(pool, { table: 'old_record', clock }), { key: 'a', fingerprint: 'a' }, async () => 'paid')
   await postgresFence({ table: 'old_fence' }).install(pool)
   await waitForIdlePool(pool)
-  const anon = as('anon')
+
+  const anonPool = createPoolAs('anon')
   for (const table of ['old', 'old_waiter', 'old_holder', 'old_ended', 'old_meta', 'old_record', 'old_fence']) {
-    expect(await captureError(anon.query(`select from ${table}`)), table).toMatchObject({ code: '42501' })
+    const error = await captureError(anonPool.query(`select from ${table}`))
+    expect(error, table).toMatchObject({ code: INSUFFICIENT_PRIVILEGE })
   }
 })
 
-it('other roles that share the tables can go on using them', async () => {
+it('an ordinary role can use the leases, records and fence in tables that are hidden from the API roles', async () => {
   const table = uniqueName('shared')
-  await acquireOrThrow(bench.createStore({ table }), 'held', 'a')
-  const pool = as('colleague')
-  const store = bench.createStore({ table }, pool)
+  await acquireOrThrow(fixture.createStore({ table }), 'held', 'a')
+  const pool = createPoolAs('colleague')
+
+  const store = fixture.createStore({ table }, pool)
   expect(await store.acquire(makeAcquireRequest('held', 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({
     is: 'held',
   })
@@ -95,9 +117,10 @@ it('other roles that share the tables can go on using them', async () => {
   const grant = makeGrant('held', 'b', await acquireOrThrow(store, 'held', 'b'))
   await store.withdraw('held', 'b')
   expect(await store.inspect('held')).toMatchObject({ state: 'free' })
-  expect(
-    await once(postgresRecords(pool, { table: 'old_record' }), { key: 'b', fingerprint: 'b' }, async () => 'paid'),
-  ).toBe('paid')
+
+  const records = postgresRecords(pool, { table: 'old_record' })
+  expect(await once(records, { key: 'b', fingerprint: 'b' }, async () => 'paid')).toBe('paid')
+
   const tx = await pool.connect()
   await tx.query('begin')
   await postgresFence({ table: 'old_fence' }).admit(tx, grant)
@@ -105,26 +128,32 @@ it('other roles that share the tables can go on using them', async () => {
   tx.release()
 })
 
-it('an application that inherits a later grant from such a role keeps it when the owner installs or starts', async () => {
-  const [table, records, fence] = [uniqueName('leases'), uniqueName('records'), uniqueName('fence')]
-  const [owner, clock] = [bench.createPool({ max: 1 }), createLenientClock()]
-  async function install() {
-    await bench.createStore({ table }, owner).install()
-    await postgresRecords(owner, { table: records }).install()
-    await postgresFence({ table: fence }).install(owner)
+it('a role that inherits later privileges from an API role keeps them when the owner installs or starts', async () => {
+  const table = uniqueName('leases')
+  const recordTable = uniqueName('records')
+  const fenceTable = uniqueName('fence')
+  const ownerPool = fixture.createPool({ max: 1 })
+  const clock = createLenientClock()
+  async function installAsOwner() {
+    await fixture.createStore({ table }, ownerPool).install()
+    await postgresRecords(ownerPool, { table: recordTable }).install()
+    await postgresFence({ table: fenceTable }).install(ownerPool)
   }
-  await install()
-  await bench.server.sql(
+  await installAsOwner()
+  await fixture.server.sql(
     'create role heir in role authenticated; grant all on all tables in schema public to authenticated',
   )
-  await install()
-  await acquireOrThrow(bench.createStore({ table, clock }, owner), 'first use', 'secret')
-  await waitForIdlePool(owner)
 
-  const heir = as('heir')
-  await acquireOrThrow(bench.createStore({ table, migrate: false }, heir), 'held', 'a')
-  const paying = { key: 'a', fingerprint: 'a' }
-  expect(await once(postgresRecords(heir, { table: records }), paying, async () => 'paid')).toBe('paid')
-  await heir.query(`select from ${fence}`)
-  expect(await seenBy('authenticated', table)).toEqual({ rows: 0, granted: '42501' })
+  await installAsOwner()
+  await acquireOrThrow(fixture.createStore({ table, clock }, ownerPool), 'first use', 'secret')
+  await waitForIdlePool(ownerPool)
+
+  const heirPool = createPoolAs('heir')
+  await acquireOrThrow(fixture.createStore({ table, migrate: false }, heirPool), 'held', 'a')
+  const payment = { key: 'a', fingerprint: 'a' }
+  expect(await once(postgresRecords(heirPool, { table: recordTable }), payment, async () => 'paid')).toBe('paid')
+  await heirPool.query(`select from ${fenceTable}`)
+
+  // Row security still keeps out the API role itself.
+  expect(await tryAccessAs('authenticated', table)).toEqual({ visibleClaims: 0, acquire: INSUFFICIENT_PRIVILEGE })
 })

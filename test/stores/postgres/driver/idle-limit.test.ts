@@ -5,8 +5,8 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import type { PgPool, Query } from '../../../../src/stores/postgres/driver/pg-pool.js'
 import { acquireOrThrow, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
-beforeAll(() => bench.createStore().install())
+const fixture = PostgresFixture.forSuite()
+beforeAll(() => fixture.createStore().install())
 
 async function readIdleLimit(client: pg.Pool | pg.PoolClient): Promise<string> {
   const { rows } = await client.query('show idle_in_transaction_session_timeout')
@@ -45,10 +45,10 @@ describe.each(['default_transaction_isolation=serializable', 'default_transactio
       "a call may be idle for $expected if the session's limit is $sessionLimit, which stays unchanged",
       async ({ sessionLimit, expected }) => {
         const options = `-c ${sessionDefault} -c idle_in_transaction_session_timeout=${sessionLimit}`
-        const pool = bench.createPool({ options, max: 1 })
+        const pool = fixture.createPool({ options, max: 1 })
         const { watchedPool, idleLimits } = watchCommits(pool)
 
-        await acquireOrThrow(bench.createStore({ listen: false }, watchedPool), uniqueName(), 'a')
+        await acquireOrThrow(fixture.createStore({ listen: false }, watchedPool), uniqueName(), 'a')
 
         expect([...idleLimits]).toEqual([expected])
         expect(await readIdleLimit(pool)).toBe(sessionLimit)

@@ -1,4 +1,5 @@
-// A proxy that delivers the responses of Postgres one by one, as a distant server does, and can delay a login's response.
+// A proxy that delivers the responses of Postgres one by one, as a distant server does. It can also hold back the first
+// response of a new connection.
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer } from 'node:net'
 import { onTestFinished } from 'vitest'
@@ -7,19 +8,21 @@ import { onTestFinished } from 'vitest'
 const AFTER_RESPONSE = /(?<=Z\0\0\0.[ITE])/
 
 export async function startPacedProxy(port: number) {
-  let duringLogin: (() => Promise<void>) | undefined
+  let handshakeStep: (() => Promise<void>) | undefined
   const server = createServer({ noDelay: true }, (client) => {
     const postgres = connect({ port, host: '127.0.0.1', noDelay: true }).on('error', () => {})
-    let delivered: Promise<unknown> = once(postgres, 'data').then(duringLogin, () => {})
-    duringLogin = undefined
+    let lastDelivery: Promise<unknown> = once(postgres, 'data').then(handshakeStep, () => {})
+    handshakeStep = undefined
+
     client
       .on('error', () => {})
       .on('close', () => postgres.destroy())
       .pipe(postgres)
-    postgres.on('close', () => delivered.then(() => client.destroy()))
+
+    postgres.on('close', () => lastDelivery.then(() => client.destroy()))
     postgres.on('data', (bytes) => {
       for (const response of bytes.toString('latin1').split(AFTER_RESPONSE)) {
-        delivered = delivered.then(async () => {
+        lastDelivery = lastDelivery.then(async () => {
           client.write(response, 'latin1')
           // The client is in this process, so it reads the response and reacts during these turns of the event loop.
           for (let turns = 0; turns < 10; turns++) await new Promise(setImmediate)
@@ -29,10 +32,12 @@ export async function startPacedProxy(port: number) {
   })
   await once(server.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(() => void server.close())
+
   return {
     port: (server.address() as AddressInfo).port,
-    duringNextLogin(step: () => Promise<void>): void {
-      duringLogin = step
+    /** Runs `step` when the server first responds to the next connection, and delivers that response afterwards. */
+    duringNextHandshake(step: () => Promise<void>): void {
+      handshakeStep = step
     },
   }
 }

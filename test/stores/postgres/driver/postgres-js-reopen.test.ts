@@ -1,4 +1,6 @@
-// Holdfast ends the connections that lead to a read-only server. That must leave a pool of postgres.js 3 intact.
+// After a failover, Holdfast terminates the pool's connections to the read-only server. postgres.js 3 keeps the error
+// of a terminated connection, which makes `sql.end()` hang and the next query fail, so Holdfast reopens each one.
+// These tests check that the pool stays intact. A proxy stands for the database's address, which moves to the primary.
 import { once } from 'node:events'
 import { createRequire } from 'node:module'
 import { connect } from 'node:net'
@@ -17,8 +19,8 @@ import { ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
 import { HOUR_MS } from '../harness.js'
 
 const Sentry = createRequire(ORMS_FOLDER)('@sentry/core')
-const OPEN = 3
-const MAX = 6
+const OPEN_CONNECTIONS = 3
+const POOL_SIZE = 6
 
 let authority: CertificateAuthority
 let folder: string
@@ -30,6 +32,7 @@ beforeAll(async () => {
   Sentry.setCurrentClient(
     new Sentry.ServerRuntimeClient({ tracesSampleRate: 1, integrations: [], stackParser: () => [] }),
   )
+
   authority = new CertificateAuthority()
   folder = createServerFolder('tls', serverUser())
   const { cert, key } = authority.issueInto(folder)
@@ -45,20 +48,22 @@ afterAll(async () => {
   removeFolder(folder)
 })
 
-const times = <T>(length: number, use: () => PromiseLike<T>) => Promise.all(Array.from({ length }, use))
+const runConcurrently = <T>(count: number, run: () => PromiseLike<T>) => Promise.all(Array.from({ length: count }, run))
 
-/** A pool with open connections to the standby, whose address has moved to the primary. */
-async function stalePool(options: postgres.Options<Record<string, never>> = {}, open = OPEN) {
+/** Opens a pool whose open connections lead to the standby, while new ones will lead to the primary. */
+async function openStalePool(options: postgres.Options<Record<string, never>> = {}, openCount = OPEN_CONNECTIONS) {
   const address = { port: standby.port }
   const proxy = await tcpProxy(address)
   onTestFinished(() => proxy.close())
-  const sql = postgres(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`, { max: MAX, ...options })
+  const sql = postgres(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`, { max: POOL_SIZE, ...options })
   onTestFinished(() => sql.end({ timeout: 0 }))
-  await times(open, () => sql`select 1`)
+
+  await runConcurrently(openCount, () => sql`select 1`)
   address.port = primary.port
   return { sql, proxy }
 }
 
+/** Terminates the connections to the standby. Resolves with the kind of server that the pool reaches afterwards. */
 function replaceConnections(sql: postgres.Sql): Promise<unknown> {
   const sinceMonoMs = systemClock.monoMs()
   return probeAndEvictStandbys(postgresJsAdapter(sql, systemClock), systemClock, {
@@ -67,25 +72,30 @@ function replaceConnections(sql: postgres.Sql): Promise<unknown> {
   })
 }
 
-const plain = (sql: postgres.Sql) => sql
-const traced = (sql: postgres.Sql): postgres.Sql => Sentry.instrumentPostgresJsSql(sql, { requireParentSpan: false })
+const unwrapped = (sql: postgres.Sql) => sql
+const withSentry = (sql: postgres.Sql): postgres.Sql =>
+  Sentry.instrumentPostgresJsSql(sql, { requireParentSpan: false })
 
 describe.each([
-  ['without TLS', false, plain],
-  ['over TLS', 'require', plain],
-  ["behind Sentry's Proxy", false, traced],
+  ['without TLS', false, unwrapped],
+  ['over TLS', 'require', unwrapped],
+  ["behind Sentry's Proxy", false, withSentry],
 ] as const)('a pool whose connections were replaced %s', (_, ssl, wrap) => {
-  it('has opened one connection for each that was ended, and ends without a timeout', async () => {
-    const { sql, proxy } = await stalePool({ ssl })
+  it('the pool has opened one new connection for each terminated one, and sql.end() resolves', async () => {
+    const { sql, proxy } = await openStalePool({ ssl })
+
     expect(await replaceConnections(wrap(sql))).toBe('primary')
     await sql.end()
-    expect(proxy.counts.accepted).toBe(2 * OPEN)
+
+    expect(proxy.counts.accepted).toBe(2 * OPEN_CONNECTIONS)
   })
 
-  it('can reserve every connection, and each leads to the primary', async () => {
-    const { sql } = await stalePool({ ssl })
+  it('every connection of the pool can be reserved, and leads to the primary', async () => {
+    const { sql } = await openStalePool({ ssl })
+
     await replaceConnections(wrap(sql))
-    for (const connection of await times(MAX, () => sql.reserve())) {
+
+    for (const connection of await runConcurrently(POOL_SIZE, () => sql.reserve())) {
       const [row] =
         await connection`select pg_is_in_recovery() as standby, ssl from pg_stat_ssl where pid = pg_backend_pid()`
       expect(row).toEqual({ standby: false, ssl: ssl !== false })
@@ -94,59 +104,74 @@ describe.each([
 })
 
 it('a connection that the pool reopens for a waiting query is not opened twice', async () => {
-  const { sql, proxy } = await stalePool({ max: 1 })
+  const { sql, proxy } = await openStalePool({ max: 1 })
+
   const replaced = replaceConnections(sql)
   // The waiting query can get the error of the ended session, but it must settle.
   await Promise.allSettled([sql`select 1`])
+
   expect(await replaced).toBe('primary')
-  expect(proxy.counts.accepted).toBe(2)
+  expect(proxy.counts.accepted).toBe(2) // the original connection and its replacement
   await sql.end()
 })
 
-it('only the first reopening is awaited, so that slow logins do not add up', async () => {
-  const { sql, proxy } = await stalePool()
-  const laterLogins = deferred<void>()
+it('only the first reopening is awaited, so that the delays of slow connections do not add up', async () => {
+  const { sql, proxy } = await openStalePool()
+  // Every connection attempt but the first hangs until the end of the test.
+  const laterAttempts = deferred<void>()
   const steps: string[] = []
   async function socket() {
-    const isFirst = !steps.includes('login')
-    steps.push('login')
-    if (!isFirst) await laterLogins.promise
+    const isFirst = !steps.includes('connect')
+    steps.push('connect')
+    if (!isFirst) await laterAttempts.promise
     return connect(proxy.port, proxy.host)
   }
+
   // Only the driver may see the socket function, because Holdfast leaves a pool that has one alone.
-  const options = { ...sql.options }
-  Object.assign(sql.options, { socket, debug: () => steps.push('check') })
+  const optionsWithoutSocket = { ...sql.options }
+  Object.assign(sql.options, { socket, debug: () => steps.push('query') })
   const replaced = replaceConnections(
-    new Proxy(sql, { get: (_, key) => (key === 'options' ? options : Reflect.get(sql, key)) }),
+    new Proxy(sql, { get: (_, key) => (key === 'options' ? optionsWithoutSocket : Reflect.get(sql, key)) }),
   )
-  await expect.poll(() => steps.filter((step) => step === 'login').length).toBe(OPEN)
+
+  await expect.poll(() => steps.filter((step) => step === 'connect').length).toBe(OPEN_CONNECTIONS)
   expect(await replaced).toBe('primary')
-  expect(steps.slice(0, 3)).toEqual(['check', 'login', 'check'])
-  laterLogins.resolve()
+  // The second probe was not sent before the first reopening.
+  expect(steps.slice(0, 3)).toEqual(['query', 'connect', 'query'])
+
+  laterAttempts.resolve()
   await sql.end()
 })
 
 it("while the address refuses connections, failed reopenings do not add up in the driver's backoff", async () => {
-  const failures: number[] = []
-  const { sql } = await stalePool({ backoff: (failuresInARow) => failures.push(failuresInARow) && 0 }, MAX)
+  // The driver passes `backoff` its count of consecutive failures. This one records the count, and adds no delay.
+  const failureCounts: number[] = []
+  const { sql } = await openStalePool(
+    { backoff: (failuresInARow) => failureCounts.push(failuresInARow) && 0 },
+    POOL_SIZE,
+  )
   sql.options.port[0] = await freePort()
+
   expect(await replaceConnections(sql)).toBe('standby')
-  expect(failures.length).toBeGreaterThan(MAX)
-  // Only the last two reopenings and the final check, which finds no open connection, can count together.
-  expect(Math.max(...failures)).toBeLessThanOrEqual(3)
+
+  expect(failureCounts.length).toBeGreaterThan(POOL_SIZE)
+  // Only the last two reopenings and the final probe, which finds no open connection, can count together.
+  expect(Math.max(...failureCounts)).toBeLessThanOrEqual(3)
 })
 
 it('a pool whose socket function fails during the replacement still has connections afterwards', async () => {
-  const { sql, proxy } = await stalePool({ max: OPEN })
-  let port = await freePort()
+  const { sql, proxy } = await openStalePool({ max: OPEN_CONNECTIONS })
+  let port = await freePort() // refuses connections
   async function socket() {
-    const opening = connect(port, proxy.host)
-    await once(opening, 'connect')
-    return opening
+    const newSocket = connect(port, proxy.host)
+    await once(newSocket, 'connect')
+    return newSocket
   }
   Object.assign(sql.options, { socket })
+
   const replaced = replaceConnections(sql)
   await expect.poll(() => Promise.race([replaced, 'pending'])).toBe('standby')
+
   port = proxy.port
   // Each connection first reports the error of its ended session.
   await expect.poll(async () => (await sql`select pg_is_in_recovery() as standby`)[0]).toEqual({ standby: false })
@@ -154,16 +179,18 @@ it('a pool whose socket function fails during the replacement still has connecti
 
 type Unsafe = (text: string, values?: never[], options?: { onexecute?(connection: object): unknown }) => unknown
 
-/** Replaces the connections through another `unsafe`, and returns the statements that were sent to reopen one. */
-async function reopeningsThrough(sql: postgres.Sql, unsafe: Unsafe): Promise<string[]> {
+/** Replaces the connections through the given `unsafe`. Returns each `select 1` that Holdfast sent to reopen one. */
+async function collectReopenings(sql: postgres.Sql, unsafe: Unsafe): Promise<string[]> {
   const sent: string[] = []
-  const logged: Unsafe = (text, ...rest) => sent.push(text) && unsafe(text, ...rest)
-  const wrapped = new Proxy(sql, { get: (_, key) => (key === 'unsafe' ? logged : Reflect.get(sql, key)) })
+  const recordingUnsafe: Unsafe = (text, ...rest) => sent.push(text) && unsafe(text, ...rest)
+  const wrapped = new Proxy(sql, { get: (_, key) => (key === 'unsafe' ? recordingUnsafe : Reflect.get(sql, key)) })
+
   expect(await replaceConnections(wrapped)).toBe('primary')
   return sent.filter((text) => text === 'select 1')
 }
 
-const hiding =
+/** Wraps `unsafe`, so that the connection that it passes to `onexecute` has no `member`. */
+const hideConnectionMember =
   (member: string) =>
   (unsafe: Unsafe): Unsafe =>
   (text, values, options) =>
@@ -171,23 +198,27 @@ const hiding =
 
 it.each<[string, (unsafe: Unsafe) => Unsafe]>([
   ['onexecute', (unsafe) => (text, values) => unsafe(text, values)],
+  // `async` replaces the driver's statement with an ordinary promise.
   ['handler', (unsafe) => async (text, values, options) => unsafe(text, values, options)],
-  ['queue', hiding('queue')],
-  ['connect', hiding('connect')],
-])('without the private member %s, the store reaches the primary and reopens nothing itself', async (_, wrap) => {
-  const { sql } = await stalePool()
-  expect(await reopeningsThrough(sql, wrap(sql.unsafe as Unsafe))).toEqual([])
+  ['queue', hideConnectionMember('queue')],
+  ['connect', hideConnectionMember('connect')],
+])('without the private member %s of the driver, Holdfast reaches the primary and reopens nothing', async (_, wrap) => {
+  const { sql } = await openStalePool()
+
+  expect(await collectReopenings(sql, wrap(sql.unsafe as Unsafe))).toEqual([])
 })
 
-it('a pool with target_session_attrs is left to open its own connections', async () => {
-  const { sql } = await stalePool()
+it('Holdfast reopens no connection of a pool with target_session_attrs, which chooses its own server', async () => {
+  const { sql } = await openStalePool()
   sql.options.target_session_attrs = 'read-write'
-  expect(await reopeningsThrough(sql, sql.unsafe as Unsafe)).toEqual([])
+
+  expect(await collectReopenings(sql, sql.unsafe as Unsafe)).toEqual([])
 })
 
-it('a pool with several hosts is left to choose among them', async () => {
-  const { sql, proxy } = await stalePool()
+it('Holdfast reopens no connection of a pool with several hosts, which chooses its own server', async () => {
+  const { sql, proxy } = await openStalePool()
   sql.options.host.push(proxy.host)
   sql.options.port.push(proxy.port)
-  expect(await reopeningsThrough(sql, sql.unsafe as Unsafe)).toEqual([])
+
+  expect(await collectReopenings(sql, sql.unsafe as Unsafe)).toEqual([])
 })

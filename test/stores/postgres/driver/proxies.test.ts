@@ -1,5 +1,5 @@
-// Proxies that answer in place of the primary: one that caches answers, as Cloudflare Hyperdrive does, and Pgpool-II,
-// which sends SELECTs to a replica.
+// A proxy must never respond in place of the primary. Cloudflare Hyperdrive answers a repeated statement from its
+// cache, so Holdfast must not repeat one. Pgpool-II can also cache, and sends SELECTs to a replica.
 import pg from 'pg'
 import postgres from 'postgres'
 import { describe, expect, it } from 'vitest'
@@ -15,18 +15,21 @@ import { PgpoolII, PostgresServer } from '../../../servers/postgres.js'
 import { createPgPool } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, PostgresFixture } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 
-/** Statements as they were sent, each with its values. */
-type Sent = { text: string; values: readonly unknown[] }[]
+interface SentStatement {
+  readonly text: string
+  readonly values: readonly unknown[]
+}
 
-interface Client {
+/** A client that appends each of its statements to `sent`. */
+interface RecordingClient {
   readonly client: PostgresClient
   transaction(work: (tx: PostgresTransaction) => Promise<unknown>): Promise<unknown>
 }
 
-function pgClient(sent: Sent): Client {
-  class Recording extends pg.Client {
+function openPg(sent: SentStatement[]): RecordingClient {
+  class RecordingPgClient extends pg.Client {
     override query(...args: never[]): never {
       const [query, values] = args as unknown as [string | { text: string; values?: unknown[] }, unknown[]?]
       if (typeof query === 'string') sent.push({ text: query, values: Array.isArray(values) ? values : [] })
@@ -34,7 +37,8 @@ function pgClient(sent: Sent): Client {
       return (super.query as (...args: never[]) => never)(...args)
     }
   }
-  const pool = bench.createPool({ Client: Recording as never })
+
+  const pool = fixture.createPool({ Client: RecordingPgClient as never })
   return {
     client: pool,
     async transaction(work) {
@@ -46,72 +50,80 @@ function pgClient(sent: Sent): Client {
   }
 }
 
-function postgresJsClient(sent: Sent): Client {
+function openPostgresJs(sent: SentStatement[]): RecordingClient {
   const debug = (_: number, text: string, values: unknown[]) => sent.push({ text, values })
-  const sql = postgres(bench.server.url, { debug, onnotice: () => {} })
-  bench.closeAfterSuite({ close: () => sql.end() })
+  const sql = postgres(fixture.server.url, { debug, onnotice: () => {} })
+  fixture.closeAfterSuite({ close: () => sql.end() })
   return { client: sql, transaction: (work) => sql.begin((tx) => work(tx)) }
 }
 
 /**
- * What reads or changes anything: not what opens and ends transactions, makes tables, or locks one; nor postgres.js's
- * own look at the types.
+ * Whether a statement reads or changes rows. That excludes transaction control, the installation, table locks, LISTEN,
+ * and the query with which postgres.js fetches the server's types.
  */
-const asks = ({ text }: Sent[number]) =>
+const isDataStatement = ({ text }: SentStatement) =>
   !/^(begin|commit|rollback|do|create|lock|listen) ?|pg_catalog.pg_type/i.test(text)
 
-const twice = async (ask: () => Promise<unknown>) => {
-  await ask()
-  await ask()
+const runTwice = async (operation: () => Promise<unknown>) => {
+  await operation()
+  await operation()
 }
 
 describe.each([
-  ['pg', pgClient],
-  ['postgres.js', postgresJsClient],
-])('%s', (name, open) => {
+  ['pg', openPg],
+  ['postgres.js', openPostgresJs],
+])('%s', (name, openClient) => {
   it('a repeated operation never sends the same statement with the same parameters', async () => {
-    const sent: Sent = []
-    const { client, transaction } = open(sent)
-    const store = bench.createStore({ table: name }, client)
+    const sent: SentStatement[] = []
+    const { client, transaction } = openClient(sent)
+    const store = fixture.createStore({ table: name }, client)
     const records = postgresRecords(client, { table: `records of ${name}` })
     const fence = postgresFence({ leases: { table: name } })
-    await fence.install(bench.createPool())
+    await fence.install(fixture.createPool())
 
     const token = await acquireOrThrow(store, 'held', 'a')
     const grant = makeGrant('held', 'a', token)
-    await twice(() => acquireOrThrow(store, 'held', 'a'))
-    await twice(() => store.acquire(makeAcquireRequest('held', 'b')))
-    await twice(() => store.renew([{ key: 'held', claim: 'a', ttlMs: HOUR_MS }]))
-    await twice(() => store.inspect('held'))
-    await twice(() => store.list()[Symbol.asyncIterator]().next())
-    await twice(() => store.serverId())
-    await twice(() => transaction((tx) => fence.admit(tx, grant)))
-    await twice(() => transaction((tx) => fence.whileHeld(tx, grant)))
-    await twice(() => store.revoke('held'))
-    await twice(() => store.release(grant))
-    await twice(() => store.withdraw('held', 'a'))
-    await twice(() => store.prune())
+    await runTwice(() => acquireOrThrow(store, 'held', 'a'))
+    await runTwice(() => store.acquire(makeAcquireRequest('held', 'b')))
+    await runTwice(() => store.renew([{ key: 'held', claim: 'a', ttlMs: HOUR_MS }]))
+    await runTwice(() => store.inspect('held'))
+    await runTwice(() => store.list()[Symbol.asyncIterator]().next())
+    await runTwice(() => store.serverId())
+    await runTwice(() => transaction((tx) => fence.admit(tx, grant)))
+    await runTwice(() => transaction((tx) => fence.whileHeld(tx, grant)))
+    await runTwice(() => store.revoke('held'))
+    await runTwice(() => store.release(grant))
+    await runTwice(() => store.withdraw('held', 'a'))
+    await runTwice(() => store.prune())
 
     const run = { key: 'payment', claim: 'a' }
-    const begun = { ...run, fingerprint: '100', holder: 'a', ttlMs: HOUR_MS, retentionMs: HOUR_MS, takeOver: false }
-    const end = { is: 'returned', text: '"paid"' } as const
-    await twice(() => records.begin(begun))
-    await twice(() => records.extend(run, HOUR_MS, HOUR_MS))
-    await twice(() => records.inspect('payment'))
-    await twice(() => records.finish(run, { is: 'forgotten' }, HOUR_MS))
-    await twice(() => records.finish(run, end, HOUR_MS))
-    await twice(() => records.withdraw(run))
-    await twice(() => records.prune())
-    await twice(() =>
+    const beginRequest = {
+      ...run,
+      fingerprint: '100',
+      holder: 'a',
+      ttlMs: HOUR_MS,
+      retentionMs: HOUR_MS,
+      takeOver: false,
+    }
+    const result = { is: 'returned', text: '"paid"' } as const
+    await runTwice(() => records.begin(beginRequest))
+    await runTwice(() => records.extend(run, HOUR_MS, HOUR_MS))
+    await runTwice(() => records.inspect('payment'))
+    await runTwice(() => records.finish(run, { is: 'forgotten' }, HOUR_MS))
+    await runTwice(() => records.finish(run, result, HOUR_MS))
+    await runTwice(() => records.withdraw(run))
+    await runTwice(() => records.prune())
+    await runTwice(() =>
       transaction(async (tx) => {
-        await records.inTransaction.begin(tx, { ...begun, key: 'inside' })
-        await records.inTransaction.finish(tx, { key: 'inside', claim: 'a' }, end, HOUR_MS)
+        await records.inTransaction.begin(tx, { ...beginRequest, key: 'inside' })
+        await records.inTransaction.finish(tx, { key: 'inside', claim: 'a' }, result, HOUR_MS)
       }),
     )
 
-    const asked = sent.filter(asks).map((one) => JSON.stringify(one))
-    expect(asked.length).toBeGreaterThan(40)
-    expect(asked.filter((one, place) => asked.indexOf(one) !== place)).toEqual([])
+    const statements = sent.filter(isDataStatement).map((statement) => JSON.stringify(statement))
+    const duplicates = statements.filter((statement, index) => statements.indexOf(statement) !== index)
+    expect(statements.length).toBeGreaterThan(40) // the recording works: 20 operations ran twice
+    expect(duplicates).toEqual([])
   })
 })
 
@@ -119,9 +131,11 @@ describe('behind Pgpool-II with a cache and a standby for SELECTs', () => {
   it('tables are created, and leases and idempotency records are read from the primary', async () => {
     const primary = await PostgresServer.start()
     const standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' } })
-    await standby.sql('select pg_wal_replay_pause()') // the standby stays behind from here on
+    // The standby stays behind from here on, so a query that reached it would not find the tables.
+    await standby.sql('select pg_wal_replay_pause()')
     const pgpool = await PgpoolII.start(primary, standby)
     const pool = createPgPool(pgpool.url, { max: 2 })
+
     try {
       const store = postgresStore(pool, { listen: false })
       const token = await acquireOrThrow(store, 'held', 'a')

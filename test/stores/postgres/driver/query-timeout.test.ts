@@ -1,4 +1,6 @@
-// An application whose pg pool has `query_timeout`, while a statement of Holdfast waits in its transaction.
+// At its `query_timeout`, pg only stops waiting, and the statement keeps running. The application's `rollback` would
+// queue behind it and be dropped. So if a statement of Holdfast times out in the application's transaction, Holdfast
+// delays the error until the connection responds to a probe, or else closes the connection.
 import { createRequire } from 'node:module'
 import pg from 'pg'
 import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
@@ -19,49 +21,54 @@ import {
 } from '../../shared/sql/opened-orm.js'
 import { acquireOrThrow, captureError, HOUR_MS, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 const fence = postgresFence({ onEvent() {} })
 let records: ReturnType<typeof postgresRecords>
 
 beforeAll(async () => {
-  records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
+  records = fixture.closeAfterSuite(postgresRecords(fixture.createPool()))
   await Promise.all([
-    fence.install(bench.createPool()),
+    fence.install(fixture.createPool()),
     records.install(),
-    bench.server.sql('create table notes (id text)'),
+    fixture.server.sql('create table notes (id text)'),
   ])
 })
 
-/** pg reads this default when it creates a client, so it also reaches the pools that an ORM hides. */
+/** Never elapses by itself. The odd value tells pg's timers from all others. */
 const TIMEOUT_MS = HOUR_MS + 1
+
+// pg reads this default when it creates a client, so it also reaches the pools that an ORM hides.
 for (const { defaults } of [pg, createRequire(ORMS_FOLDER)('pg'), createRequire(LATEST_FOLDER)('pg')]) {
   defaults.query_timeout = TIMEOUT_MS
 }
 
-/** Returns a function that waits for a pending statement, and lets it time out. */
+/** Returns a function that waits for a pending statement, and fires its `query_timeout` timer. */
 function controlTimeouts(): () => Promise<void> {
-  const [set, clear] = [vi.spyOn(globalThis, 'setTimeout'), vi.spyOn(globalThis, 'clearTimeout')]
+  const setSpy = vi.spyOn(globalThis, 'setTimeout')
+  const clearSpy = vi.spyOn(globalThis, 'clearTimeout')
   onTestFinished(() => void vi.restoreAllMocks())
-  const pending = () =>
-    set.mock.calls
-      .map(([fire, ms], i) => ({ fire, ms, timer: set.mock.results[i]?.value }))
-      .filter(({ ms, timer }) => ms === TIMEOUT_MS && !clear.mock.calls.some(([cleared]) => cleared === timer))
+
+  const findPendingTimers = () =>
+    setSpy.mock.calls
+      .map(([fire, ms], i) => ({ fire, ms, timer: setSpy.mock.results[i]?.value }))
+      .filter(({ ms, timer }) => ms === TIMEOUT_MS && !clearSpy.mock.calls.some(([cleared]) => cleared === timer))
   return async () => {
-    await waitUntil('a pending statement', () => pending().length > 0)
-    for (const { fire, timer } of pending()) {
+    await waitUntil('a pending statement', () => findPendingTimers().length > 0)
+    for (const { fire, timer } of findPendingTimers()) {
       clearTimeout(timer)
       fire()
     }
   }
 }
 
-async function open(name: 'pg' | OrmName): Promise<Pick<OpenedOrm, 'transaction'>> {
+async function openClient(name: 'pg' | OrmName): Promise<Pick<OpenedOrm, 'transaction'>> {
   if (name !== 'pg') {
-    const orm = await (await loadOrms())[name]({ engine: 'postgres', url: bench.server.url })
+    const orm = await (await loadOrms())[name]({ engine: 'postgres', url: fixture.server.url })
     onTestFinished(async () => void (await orm.close()))
     return orm
   }
-  const pool = bench.createPool()
+
+  const pool = fixture.createPool()
   return {
     async transaction(work) {
       const tx = await pool.connect()
@@ -71,55 +78,63 @@ async function open(name: 'pg' | OrmName): Promise<Pick<OpenedOrm, 'transaction'
   }
 }
 
-type Call = (tx: never) => Promise<unknown>
-const once = (tx: never, key: string) => onceInTransaction(tx, records, { key, fingerprint: 'f' }, async () => 1)
+type BlockedCall = (tx: never) => Promise<unknown>
+const runOnce = (tx: never, key: string) => onceInTransaction(tx, records, { key, fingerprint: 'f' }, async () => 1)
 
-/** Each takes a lock in the transaction `other`, and returns a call that has to wait for it. */
-const WAITS: Record<string, (other: pg.PoolClient, key: string) => Promise<Call>> = {
-  async admit(other, key) {
-    await fence.admit(other, makeGrant(key, 'a', 1))
+/** Each takes a lock in the transaction of `blocker`, and returns a call that has to wait for it. */
+const BLOCKERS: Record<string, (blocker: pg.PoolClient, key: string) => Promise<BlockedCall>> = {
+  async admit(blocker, key) {
+    await fence.admit(blocker, makeGrant(key, 'a', 1))
     return (tx) => fence.admit(tx, makeGrant(key, 'b', 2))
   },
-  async onceInTransaction(other, key) {
-    await once(other as never, key)
-    return (tx) => once(tx, key)
+  async onceInTransaction(blocker, key) {
+    await runOnce(blocker as never, key)
+    return (tx) => runOnce(tx, key)
   },
-  async whileHeld(other, key) {
-    const store = bench.createStore()
+  async whileHeld(blocker, key) {
+    const store = fixture.createStore()
     const token = await acquireOrThrow(store, key, 'a')
     await store.close()
-    await other.query('select from holdfast_lease where key = $1 for update', [key])
+    await blocker.query('select from holdfast_lease where key = $1 for update', [key])
     return (tx) => fence.whileHeld(tx, makeGrant(key, 'a', token))
   },
 }
 
-async function block(call: string): Promise<{ waiting: Call; unblock(): Promise<unknown> }> {
-  const other = await bench.createPool().connect()
-  onTestFinished(() => other.release(true))
-  await other.query('begin')
-  const waiting = (await WAITS[call]?.(other, uniqueName())) as Call
-  return { waiting, unblock: () => other.query('rollback') }
+async function takeLockFor(callName: string): Promise<{ blockedCall: BlockedCall; unblock(): Promise<unknown> }> {
+  const blocker = await fixture.createPool().connect()
+  onTestFinished(() => blocker.release(true))
+  await blocker.query('begin')
+  const blockedCall = (await BLOCKERS[callName]?.(blocker, uniqueName())) as BlockedCall
+  return { blockedCall, unblock: () => blocker.query('rollback') }
 }
 
-const count = async (where: string) => (await bench.server.sql(`select from pg_stat_activity where ${where}`)).length
-const untilWaiting = () => waitUntil('the wait for the lock', () => count("wait_event_type = 'Lock'"))
-const untilRolledBack = () =>
-  waitUntil('no open transaction', async () => (await count("state like 'idle in%' or wait_event_type = 'Lock'")) === 0)
+const countSessions = async (where: string) =>
+  (await fixture.server.sql(`select from pg_stat_activity where ${where}`)).length
+const waitForLockWait = () => waitUntil('the wait for the lock', () => countSessions("wait_event_type = 'Lock'"))
+const waitForRollback = () =>
+  waitUntil(
+    'no open transaction',
+    async () => (await countSessions("state like 'idle in%' or wait_event_type = 'Lock'")) === 0,
+  )
 
 describe.each(['pg', ...ORMS, 'Prisma 8', 'Drizzle 1'] as const)('through %s', (name) => {
-  it.each(Object.keys(WAITS))(
-    '%s rejects only once its connection can roll back, and names the option',
-    async (call) => {
-      const [client, { waiting, unblock }] = [await open(name), await block(call)]
+  it.each(Object.keys(BLOCKERS))(
+    'after a timeout, %s rejects only once its connection can roll back, and names query_timeout',
+    async (callName) => {
+      const client = await openClient(name)
+      const { blockedCall, unblock } = await takeLockFor(callName)
       const timeOut = controlTimeouts()
-      const rejected = vi.fn((error: unknown) => Promise.reject(error))
-      const outcome = captureError(client.transaction((tx) => waiting(tx as never).catch(rejected)))
-      await untilWaiting()
-      for (let n = 0; n < 3; n++) await timeOut()
-      expect(rejected).not.toHaveBeenCalled()
+      const onRejected = vi.fn((error: unknown) => Promise.reject(error))
+      const outcome = captureError(client.transaction((tx) => blockedCall(tx as never).catch(onRejected)))
+      await waitForLockWait()
+
+      // The blocked statement times out, and so do the first two probes that queue behind it.
+      for (let i = 0; i < 3; i++) await timeOut()
+      expect(onRejected).not.toHaveBeenCalled()
+
       await unblock()
       expect(await outcome).toMatchObject({ code: 'STORE_ERROR', message: expect.stringContaining('query_timeout') })
-      await untilRolledBack()
+      await waitForRollback()
     },
   )
 })
@@ -127,33 +142,43 @@ describe.each(['pg', ...ORMS, 'Prisma 8', 'Drizzle 1'] as const)('through %s', (
 it.each(['pg', 'Drizzle', 'Drizzle 1', 'TypeORM', 'Knex'] as const)(
   'through %s, a connection that is still busy 25 seconds after the timeout is closed',
   async (name) => {
-    const [client, clock, other] = [await open(name), createSkippingClock(), await bench.connect()]
-    await other.query('select pg_advisory_lock(1)')
+    const client = await openClient(name)
+    const clock = createSkippingClock()
+    const blocker = await fixture.connect()
+    await blocker.query('select pg_advisory_lock(1)')
     const timeOut = controlTimeouts()
-    const waiting = async (tx: unknown) => {
+
+    const expectTimeoutToCloseConnection = async (tx: unknown) => {
       const executor = createClientExecutor(tx)
-      const error = await captureError(
+      const timeoutError = await captureError(
         withQueryTimeoutRecovery(clock, tx, executor).query('select pg_advisory_xact_lock(1)'),
       )
-      await other.query('select pg_advisory_unlock(1)')
-      const later = await captureError(executor.query('select 1'))
-      expect([String(error), later]).toEqual([expect.stringMatching(/query_timeout.*25 s/), expect.any(Error)])
+
+      // Without the lock, a connection that was still open would respond again.
+      await blocker.query('select pg_advisory_unlock(1)')
+      const nextQueryError = await captureError(executor.query('select 1'))
+      expect(String(timeoutError)).toMatch(/query_timeout.*25 s/)
+      expect(nextQueryError).toBeInstanceOf(Error)
       return 'checked'
     }
+
+    // The rollback on the closed connection can fail too, so the checks are awaited apart from the transaction.
     const checked = deferred<Promise<string>>()
     const outcome = captureError(
       client.transaction((tx) => {
-        const checking = waiting(tx)
+        const checking = expectTimeoutToCloseConnection(tx)
         checked.resolve(checking)
         return checking
       }),
     )
-    await untilWaiting()
-    await timeOut()
-    await timeOut()
+    await waitForLockWait()
+
+    await timeOut() // the blocked statement
+    await timeOut() // the first probe
     clock.skip(25_000)
+
     expect(await checked.promise).toBe('checked')
     await outcome
-    await untilRolledBack()
+    await waitForRollback()
   },
 )

@@ -4,15 +4,15 @@ import { toStoreError } from '../../../../src/stores/postgres/driver/failure.js'
 import { acquireOrThrow, captureError, HOUR_MS, PostgresFixture, uniqueName } from '../harness.js'
 
 // transaction_timeout is new in Postgres 17.
-const bench = PostgresFixture.forSuite({ major: 18 })
+const fixture = PostgresFixture.forSuite({ major: 18 })
 
 it("a connection that transaction_timeout has closed is not lent to the pool's next query", async () => {
-  const pool = bench.createPool({ max: 1 })
-  const store = bench.createStore({}, pool)
+  const pool = fixture.createPool({ max: 1 })
+  const store = fixture.createStore({}, pool)
   const key = uniqueName()
-  await acquireOrThrow(bench.createStore(), key, 'a')
+  await acquireOrThrow(fixture.createStore(), key, 'a')
   // The table lock stalls the inspection until the server ends its session.
-  const blocker = await bench.connect()
+  const blocker = await fixture.connect()
   await blocker.query('begin; lock table holdfast_lease')
   await pool.query("set transaction_timeout = '500ms'")
   // Queues the application's query as soon as the store has taken the only connection.
@@ -21,13 +21,13 @@ it("a connection that transaction_timeout has closed is not lent to the pool's n
   const failure = captureError(store.inspect(key, { timeoutMs: HOUR_MS }))
 
   await expect(nextQuery).resolves.toMatchObject({ rows: [{ one: 1 }] })
-  expect(await failure).toMatchObject({ cause: { code: '25P04' } })
+  expect(await failure).toMatchObject({ cause: { code: '25P04' } }) // transaction_timeout
   await blocker.query('rollback')
 })
 
 it.each([
-  ['a write', '25006'],
-  ['`begin read write`', '0A000'],
+  ['a write', '25006'], // read_only_sql_transaction
+  ['`begin read write`', '0A000'], // feature_not_supported
 ])("a standby's error for %s advises the primary, and no option that pg ignores", (_, code) => {
   const { message } = toStoreError(Object.assign(new Error('in recovery'), { code }), 'an acquire', true)
 

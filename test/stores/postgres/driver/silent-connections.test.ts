@@ -1,4 +1,5 @@
-// Connections that stop responding without being closed, with the application's own pool.
+// A half-open connection stops responding without being closed. With the pg pool that the docs recommend, leases
+// recover from that. postgres.js cannot close such a connection, so the error recommends pg.
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import pg from 'pg'
@@ -18,32 +19,37 @@ beforeAll(async () => {
 afterAll(() => server?.stop())
 
 /** `target.port` may change, which moves new connections to another server. */
-async function behindProxy(target = { port: server.port }) {
+async function startProxy(target = { port: server.port }) {
   const proxy = await tcpProxy(target)
   onTestFinished(() => proxy.close())
   return { proxy, url: server.url.replace(String(server.port), String(proxy.port)) }
 }
 
-it('with the pool of the Postgres page, locks recover from unresponsive connections and from a failover', async () => {
+it('with the pool that the docs recommend, leases recover from half-open connections and from a failover', async () => {
   const primary = await PostgresServer.start()
   onTestFinished(() => primary.stop())
   const target = { port: primary.port }
-  const { proxy, url } = await behindProxy(target)
-  const page = readFileSync(join(ROOT, 'docs/stores/postgres.md'), 'utf8')
-  const options = new Function(`return ${/new pg\.Pool\((\{.*?\})\)/.exec(page)?.[1]}`)() as pg.PoolConfig
-  const pool = new pg.Pool({ ...options, connectionString: url }).on('error', () => {})
+  const { proxy, url } = await startProxy(target)
+
+  // Evaluates the options of the first `new pg.Pool({ … })` in the docs.
+  const docs = readFileSync(join(ROOT, 'docs/stores/postgres.md'), 'utf8')
+  const documentedOptions = new Function(`return ${/new pg\.Pool\((\{.*?\})\)/.exec(docs)?.[1]}`)() as pg.PoolConfig
+  const pool = new pg.Pool({ ...documentedOptions, connectionString: url }).on('error', () => {})
   const store = postgresStore(pool)
   await store.install()
   const leases = createLeases({ store, callTimeoutMs: 500, onEvent() {} })
   onTestFinished(() => leases.close().then(() => pool.end()))
-  let keys = 0
-  const locks = (when: string) =>
-    waitUntil(`a lock ${when}`, () => leases.tryHold(`${++keys}`, () => {}).then(Boolean, () => false), 60_000)
-  await locks('at first')
-  proxy.halfOpen('server')
-  await locks('after the silence')
 
-  // The open connections lead to a standby, as they do after their server has been demoted.
+  let keyCount = 0
+  const waitForLease = (when: string) =>
+    waitUntil(`a lease ${when}`, () => leases.tryHold(`${++keyCount}`, () => {}).then(Boolean, () => false), 60_000)
+  await waitForLease('at first')
+
+  proxy.halfOpen('server')
+  await waitForLease('after the connections became half-open')
+
+  // After a failover, the open connections lead to a demoted server. To get there, the pool reconnects to a standby,
+  // and then the address moves back to the primary.
   const standby = await PostgresServer.start({ standbyOf: { primary, name: 'standby' } })
   onTestFinished(() => standby.stop())
   target.port = standby.port
@@ -51,17 +57,19 @@ it('with the pool of the Postgres page, locks recover from unresponsive connecti
   const isOnStandby = async () => (await pool.query('select pg_is_in_recovery() as is')).rows[0].is
   await waitUntil('a connection to the standby', () => isOnStandby().catch(() => false))
   target.port = primary.port
-  await locks('after the failover')
+  await waitForLease('after the failover')
 })
 
-it('with postgres.js, the timeout on an unresponsive connection recommends pg', async () => {
-  const { proxy, url } = await behindProxy()
+it('with postgres.js, the timeout error on a half-open connection recommends pg', async () => {
+  const { proxy, url } = await startProxy()
   const sql = postgres(url, { max: 1, onnotice() {} })
   onTestFinished(() => sql.end({ timeout: 0 }))
   const store = postgresStore(sql)
-  await store.inspect('key')
+  await store.inspect('key') // opens the connection
+
   proxy.halfOpen('server')
   const leases = createLeases({ store, callTimeoutMs: 200, onEvent() {} })
+
   await expect(leases.tryHold('key', () => {})).rejects.toThrow(/gone silent.*Pool of pg/)
   await expect(store.inspect('key', { timeoutMs: 100 })).rejects.toThrow(/gone silent.*Pool of pg/)
 })

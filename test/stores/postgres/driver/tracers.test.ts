@@ -1,4 +1,5 @@
-// A tracer hands the application a Proxy of its client. Holdfast must leave that client as it found it.
+// A tracer such as Sentry hands the application a Proxy of its client. Fences and write-behind must work through such
+// wrappers, and must leave the client as they found it.
 import { createRequire } from 'node:module'
 import type pg from 'pg'
 import postgres from 'postgres'
@@ -12,20 +13,24 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
 import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const DIVISION_BY_ZERO = '22012'
+const IN_FAILED_SQL_TRANSACTION = '25P02'
+
+const fixture = PostgresFixture.forSuite()
 const Sentry = createRequire(ORMS_FOLDER)('@sentry/core')
-const spans: string[] = []
+const spanDescriptions: string[] = []
 
 beforeAll(async () => {
-  await bench.server.sql('create table saved (name text)')
+  await fixture.server.sql('create table saved (name text)')
+
   // Without a DSN, the client sends nothing.
   const client = new Sentry.ServerRuntimeClient({ tracesSampleRate: 1, integrations: [], stackParser: () => [] })
   Sentry.setCurrentClient(client)
-  client.on('spanEnd', (span: unknown) => spans.push(Sentry.spanToJSON(span).description))
+  client.on('spanEnd', (span: unknown) => spanDescriptions.push(Sentry.spanToJSON(span).description))
 })
 
-function open(connect = postgres): postgres.Sql {
-  const sql = connect(bench.server.url, { max: 2, onnotice() {} })
+function openClient(driver = postgres): postgres.Sql {
+  const sql = driver(fixture.server.url, { max: 2, onnotice() {} })
   onTestFinished(() => sql.end({ timeout: 1 }))
   return sql
 }
@@ -33,117 +38,156 @@ function open(connect = postgres): postgres.Sql {
 const withSentry = (sql: postgres.Sql): postgres.Sql =>
   Sentry.instrumentPostgresJsSql(sql, { requireParentSpan: false })
 const insert = (tx: postgres.TransactionSql, name: string) => tx`insert into saved values (${name})`
-const countOf = async (name: string) => (await bench.server.sql('select from saved where name = $1', [name])).length
+const countRows = async (name: string) => (await fixture.server.sql('select from saved where name = $1', [name])).length
 
-const replacing = <T extends object>(target: T, name: string, member: unknown): T =>
+/** Returns a Proxy of `target` in which one member is replaced. */
+const withMember = <T extends object>(target: T, name: string, member: unknown): T =>
   new Proxy(target, { get: (_, key) => (key === name ? member : Reflect.get(target, key)) })
 
 /** Like a wrapper that times statements: `tx.unsafe` sends its statement at once, and returns an ordinary promise. */
-const timed = (sql: postgres.Sql): postgres.Sql =>
-  replacing(sql, 'begin', (...values: ((tx: unknown) => unknown)[]) =>
-    sql.begin((tx) => values.at(-1)?.(replacing(tx, 'unsafe', async (...query: [string]) => tx.unsafe(...query)))),
+const withTimingWrapper = (sql: postgres.Sql): postgres.Sql =>
+  withMember(sql, 'begin', (...args: ((tx: unknown) => unknown)[]) =>
+    sql.begin((tx) => args.at(-1)?.(withMember(tx, 'unsafe', async (...query: [string]) => tx.unsafe(...query)))),
   )
 
-/** Runs three fenced transactions, and expects their writes. */
-async function writeFenced(sql: postgres.Sql): Promise<void> {
-  const [fence, name] = [postgresFence(), uniqueName()]
+/** Runs three fenced transactions, with a first, a repeated and a higher token. */
+async function expectFencedWritesToCommit(sql: postgres.Sql): Promise<void> {
+  const fence = postgresFence()
+  const name = uniqueName()
   for (const token of [1, 1, 2]) await fence.transaction(sql, makeGrant(name, 'a', token), (tx) => insert(tx, name))
-  expect(await countOf(name)).toBe(3)
+  expect(await countRows(name)).toBe(3)
 }
 
 describe.each([
   [3, postgres],
   [4, postgres4 as unknown as typeof postgres],
-])('postgres.js %i', (version, connect) => {
-  it('behind Sentry is unchanged by fenced transactions, whose statements are traced', async () => {
-    const plain = open(connect)
+])('postgres.js %i', (version, driver) => {
+  it('behind Sentry, fenced transactions leave the client unchanged, and on version 3 they are traced', async () => {
+    const plain = openClient(driver)
     const sql = withSentry(plain)
-    const before = Object.getOwnPropertyDescriptors(plain)
-    spans.length = 0
-    await writeFenced(sql)
-    expect(Object.getOwnPropertyDescriptors(plain)).toEqual(before)
-    if (version === 3) expect(spans.filter((text) => text.startsWith('insert into saved'))).toHaveLength(3)
+    const propertiesBefore = Object.getOwnPropertyDescriptors(plain)
+    spanDescriptions.length = 0
+
+    await expectFencedWritesToCommit(sql)
+
+    expect(Object.getOwnPropertyDescriptors(plain)).toEqual(propertiesBefore)
+    if (version === 3) expect(spanDescriptions.filter((text) => text.startsWith('insert into saved'))).toHaveLength(3)
   })
 
-  it('behind Sentry commits the savepoints of fenced transactions', async () => {
-    const [fence, name, sql] = [postgresFence(), uniqueName(), withSentry(open(connect))]
-    const nested = (tx: postgres.TransactionSql) => tx.savepoint((a) => a.savepoint('named', (b) => insert(b, name)))
-    await fence.transaction(sql, makeGrant(name, 'a'), nested)
-    await sql.begin((tx) => fence.admit(tx, makeGrant(name, 'a')).then(() => nested(tx)))
-    expect(await countOf(name)).toBe(2)
+  it('behind Sentry, nested savepoints in fenced transactions are committed', async () => {
+    const fence = postgresFence()
+    const name = uniqueName()
+    const sql = withSentry(openClient(driver))
+    const insertInSavepoints = (tx: postgres.TransactionSql) =>
+      tx.savepoint((outer) => outer.savepoint('named', (inner) => insert(inner, name)))
+
+    await fence.transaction(sql, makeGrant(name, 'a'), insertInSavepoints)
+    await sql.begin((tx) => fence.admit(tx, makeGrant(name, 'a')).then(() => insertInSavepoints(tx)))
+
+    expect(await countRows(name)).toBe(2)
   })
 
-  it('behind Sentry ends every span of admit', async () => {
-    const [fence, sql, unended] = [postgresFence(), withSentry(open(connect)), new Set()]
-    await fence.install(bench.createPool())
-    onTestFinished(Sentry.getClient().on('spanStart', (span: unknown) => unended.add(span)))
-    onTestFinished(Sentry.getClient().on('spanEnd', (span: unknown) => unended.delete(span)))
+  it('behind Sentry, admit leaves no span open', async () => {
+    const fence = postgresFence()
+    const sql = withSentry(openClient(driver))
+    const openSpans = new Set()
+    await fence.install(fixture.createPool())
+    // `on` returns the function that unsubscribes.
+    onTestFinished(Sentry.getClient().on('spanStart', (span: unknown) => openSpans.add(span)))
+    onTestFinished(Sentry.getClient().on('spanEnd', (span: unknown) => openSpans.delete(span)))
+
     await sql.begin((tx) => fence.admit(tx, makeGrant(uniqueName(), 'a')))
-    expect(unended.size).toBe(0)
+
+    expect(openSpans.size).toBe(0)
   })
 
-  it('behind a wrapper that returns ordinary promises commits, and only admit on version 3 warns', async () => {
-    const [name, printed] = [uniqueName(), captureWarnings()]
-    const sql = timed(open(connect))
-    await writeFenced(sql)
-    expect(printed).toEqual([])
+  it('behind a wrapper that returns ordinary promises, writes commit, and only admit on version 3 warns', async () => {
+    const name = uniqueName()
+    const warnings = captureWarnings()
+    const sql = withTimingWrapper(openClient(driver))
+
+    await expectFencedWritesToCommit(sql)
+    expect(warnings).toEqual([])
+
     await sql.begin((tx) =>
       postgresFence()
         .admit(tx, makeGrant(name, 'a'))
         .then(() => insert(tx, name)),
     )
-    expect(await countOf(name)).toBe(1)
-    expect(printed).toEqual(version === 3 ? [expect.stringContaining('HOLDFAST_UNGUARDED_TRANSACTION')] : [])
+    expect(await countRows(name)).toBe(1)
+    expect(warnings).toEqual(version === 3 ? [expect.stringContaining('HOLDFAST_UNGUARDED_TRANSACTION')] : [])
   })
 
-  it('behind a wrapper that drops the options of unsafe counts as guarded only on version 4', async () => {
-    const isGuarded = await open(connect).begin((tx) =>
-      guardExistingTransaction(replacing(tx, 'unsafe', async (text: string) => tx.unsafe(text)) as never),
+  it('behind a wrapper that drops the options of unsafe, only version 4 counts as guarded', async () => {
+    const isGuarded = await openClient(driver).begin((tx) =>
+      guardExistingTransaction(withMember(tx, 'unsafe', async (text: string) => tx.unsafe(text)) as never),
     )
+
     expect(isGuarded).toBe(version === 4)
   })
 
-  it("behind such a wrapper rejects admit if the guard's statement fails, without an unhandled rejection", async () => {
-    const failing = timed(open(connect)).begin(async (tx) => {
+  it('behind a timing wrapper, admit rejects if its probe fails, with no unhandled rejection', async () => {
+    const transaction = withTimingWrapper(openClient(driver)).begin(async (tx) => {
+      // This error aborts the transaction, so the guard's statement fails too.
       await tx`select 1 / 0`.catch(() => {})
-      await expect(postgresFence().admit(tx, makeGrant(uniqueName(), 'a'))).rejects.toMatchObject({ code: '25P02' })
+      await expect(postgresFence().admit(tx, makeGrant(uniqueName(), 'a'))).rejects.toMatchObject({
+        code: IN_FAILED_SQL_TRANSACTION,
+      })
     })
-    await expect(failing).rejects.toMatchObject({ code: '22012' })
+
+    await expect(transaction).rejects.toMatchObject({ code: DIVISION_BY_ZERO })
   })
 
-  it('behind Sentry is never written to by write-behind', async () => {
-    const [name, written] = [uniqueName(), new Set<string | symbol>()]
+  it('behind Sentry, write-behind sets no property on the client', async () => {
+    const name = uniqueName()
+    const writtenProperties = new Set<string | symbol>()
     const sql = withSentry(
-      new Proxy(open(connect), {
-        defineProperty: (target, key, value) => written.add(key) && Reflect.defineProperty(target, key, value),
+      new Proxy(openClient(driver), {
+        defineProperty: (target, key, value) =>
+          writtenProperties.add(key) && Reflect.defineProperty(target, key, value),
       }),
     )
-    written.clear()
+    writtenProperties.clear() // ignores the properties that Sentry has set
+
     const cache = createCache()
     onTestFinished(() => cache.close())
     const writeBehind = postgresJournal(sql, { everyMs: 10, save: async (tx) => void (await insert(tx, name)) })
     await cache.namespace(name, { writeBehind }).set('a', 1)
-    await waitUntil('the save', async () => (await countOf(name)) === 1)
-    expect([...written]).toEqual([])
+    await waitUntil('the save', async () => (await countRows(name)) === 1)
+
+    expect([...writtenProperties]).toEqual([])
   })
 })
 
-it('a client that inherits unsafe has no such property after fenced transactions', async () => {
-  const plain = open()
+it('fenced transactions add no own property `unsafe` to a client that inherits it', async () => {
+  const plain = openClient()
   const sql = Object.setPrototypeOf(plain.bind(undefined), plain)
-  await writeFenced(sql)
+
+  await expectFencedWritesToCommit(sql)
+
   expect(Object.hasOwn(sql, 'unsafe')).toBe(false)
 })
 
-it('fenced transactions work behind a Proxy whose wrappers look up their method at each call', async () => {
-  const plain = open()
+it('fenced transactions commit behind a Proxy whose wrappers look up their method at each call', async () => {
+  const plain = openClient()
   const unsafe: typeof plain.unsafe = (...values) => plain.unsafe(...values)
-  await writeFenced(new Proxy(plain, { get: (_, name) => (name === 'unsafe' ? unsafe : Reflect.get(plain, name)) }))
+
+  await expectFencedWritesToCommit(
+    new Proxy(plain, { get: (_, name) => (name === 'unsafe' ? unsafe : Reflect.get(plain, name)) }),
+  )
 })
 
 it('a connection of pg that is wrapped in a new Proxy at each checkout gets only one error listener', async () => {
-  const [fence, pool] = [postgresFence(), bench.createPool({ max: 1 })]
-  const traced = { query: pool.query.bind(pool), connect: async () => new Proxy(await pool.connect(), {}) } as pg.Pool
-  const listeners = () => fence.transaction(traced, makeGrant(uniqueName(), 'a'), (tx) => tx.listenerCount('error'))
-  expect([await listeners(), await listeners(), await listeners()]).toEqual([1, 1, 1])
+  const fence = postgresFence()
+  const pool = fixture.createPool({ max: 1 })
+  const tracedPool = {
+    query: pool.query.bind(pool),
+    connect: async () => new Proxy(await pool.connect(), {}),
+  } as pg.Pool
+  const countErrorListeners = () =>
+    fence.transaction(tracedPool, makeGrant(uniqueName(), 'a'), (tx) => tx.listenerCount('error'))
+
+  const countsByCheckout = [await countErrorListeners(), await countErrorListeners(), await countErrorListeners()]
+
+  expect(countsByCheckout).toEqual([1, 1, 1])
 })

@@ -1,4 +1,5 @@
-// What drivers and ORMs do on Postgres with a statement whose fenced transaction was rolled back.
+// A late statement is sent after its fenced transaction has ended, for example by a branch of `Promise.all` that
+// outlives a rollback. It could commit without the fence, so these tests check what each Postgres client does with it.
 import { drizzle } from 'drizzle-orm/node-postgres'
 import knex from 'knex'
 import pg from 'pg'
@@ -27,105 +28,112 @@ import { definePrismaGuardTests } from '../../shared/sql/prisma-guard-cases.js'
 import { clientKinds } from '../clients.js'
 import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 const fence = postgresFence()
-const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
+const ormOptions = () => ({ engine: 'postgres', url: fixture.server.url }) as const
 
 beforeAll(async () => {
-  await bench.server.sql('create table notes (id text primary key)')
-  await fence.install(bench.createPool())
+  await fixture.server.sql('create table notes (id text primary key)')
+  await fence.install(fixture.createPool())
 })
 
-/** Both ways to fence a transaction of postgres.js. */
-function onPostgresJs(way: 'transaction' | 'admit') {
-  const open = (connect: typeof postgres) => (): FencedRunner => {
-    const sql = connect(bench.server.url, { onnotice() {} })
+/** Returns a runner for each major version of postgres.js, which fences its transactions with `method`. */
+function createPostgresJsRunners(method: 'transaction' | 'admit') {
+  const createOpener = (driver: typeof postgres) => (): FencedRunner => {
+    const sql = driver(fixture.server.url, { onnotice() {} })
     return {
       runFenced(grant, work) {
-        const use = (tx: postgres.TransactionSql) => work((id) => tx.unsafe(insertNoteSql(id)), tx)
-        if (way === 'transaction') return fence.transaction(sql, grant, use)
-        return sql.begin((tx) => fence.admit(tx, grant).then(() => use(tx)))
+        const runWork = (tx: postgres.TransactionSql) => work((id) => tx.unsafe(insertNoteSql(id)), tx)
+        if (method === 'transaction') return fence.transaction(sql, grant, runWork)
+        return sql.begin((tx) => fence.admit(tx, grant).then(() => runWork(tx)))
       },
       close: () => sql.end(),
     }
   }
   return {
-    [`fence.${way} on postgres.js 3`]: open(postgres),
-    [`fence.${way} on postgres.js 4`]: open(postgres4 as never),
+    [`fence.${method} on postgres.js 3`]: createOpener(postgres),
+    [`fence.${method} on postgres.js 4`]: createOpener(postgres4 as never),
   }
 }
 
 /** Runs the work as the journal's first `save` or `delete`. For `save`, it rejects with the cause of `save-failed`. */
-const inJournal =
+const createJournalRunner =
   (call: 'save' | 'delete', client: PostgresClient): FencedRunner['runFenced'] =>
   async (_, work) => {
-    let calls = 0
+    let callCount = 0
     async function write(tx: unknown) {
-      if (calls++ > 0) return
+      if (callCount++ > 0) return
       await createClientExecutor(tx).query('set local lock_timeout = 0')
       return work((id) => createClientExecutor(tx).query(insertNoteSql(id)), tx)
     }
+
     const failures: unknown[] = []
     const cache = createCache({ onEvent: (event) => event.type === 'save-failed' && failures.push(event.cause) })
     const writeBehind = postgresJournal<number, number>(client, { save: write, delete: write, saveTimeoutMs: 600_000 })
     const values = cache.namespace(uniqueName(), { load: (_: number) => 0, writeBehind })
+
     await (call === 'save' ? values.set(1, 1) : values.delete(1)).finally(() => cache.close())
     if (failures.length > 0) throw failures[0]
   }
 
-const journal: LateStatementSubject['journal'] = {}
+const journalRunners: LateStatementSubject['journal'] = {}
 for (const call of ['save', 'delete'] as const) {
   for (const { name, open } of clientKinds) {
-    journal[`the journal's ${call} on ${name === 'postgres.js' ? 'postgres.js 3' : name}`] = () => {
-      const { client, close } = open(bench.server.url)
-      return { runFenced: inJournal(call, client), close }
+    journalRunners[`the journal's ${call} on ${name === 'postgres.js' ? 'postgres.js 3' : name}`] = () => {
+      const { client, close } = open(fixture.server.url)
+      return { runFenced: createJournalRunner(call, client), close }
     }
   }
 }
 
 const subject: LateStatementSubject = {
-  ormOptions: place,
+  ormOptions,
   fence,
-  pool: () => bench.createPool(),
-  connect: () => bench.connect(),
-  postgresJs: { transaction: onPostgresJs('transaction'), admit: onPostgresJs('admit') },
-  journal,
-  queryRows: (sql) => bench.server.sql(sql),
+  pool: () => fixture.createPool(),
+  connect: () => fixture.connect(),
+  postgresJs: { transaction: createPostgresJsRunners('transaction'), admit: createPostgresJsRunners('admit') },
+  journal: journalRunners,
+  queryRows: (sql) => fixture.server.sql(sql),
 }
 
 defineLateStatementTests('postgres', subject)
 definePrismaGuardTests('postgres', subject)
 
 defineOrmTests(['Prisma 7'], {
-  ormOptions: place,
+  ormOptions,
   createFence: (table) => postgresFence({ table }),
-  createRecords: (table) => bench.closeAfterSuite(postgresRecords(bench.createPool(), { table })),
+  createRecords: (table) => fixture.closeAfterSuite(postgresRecords(fixture.createPool(), { table })),
   createStore: postgresStore,
-  leases: () => bench.createStore(),
-  hasNote: async (id) => (await bench.server.sql('select from notes where id = $1', [id])).length > 0,
+  leases: () => fixture.createStore(),
+  hasNote: async (id) => (await fixture.server.sql('select from notes where id = $1', [id])).length > 0,
 })
 
 it("a late statement with a predicate leaves the next holder's row unchanged", async () => {
-  await bench.server.sql('create table prices (author text, fence bigint); insert into prices values (null, null)')
+  await fixture.server.sql('create table prices (author text, fence bigint); insert into prices values (null, null)')
   const write = (tx: pg.PoolClient, author: string, token: number) => {
     const { set, where } = fence.predicate(makeGrant('prices', author, token))
     return tx.query(`update prices set author = $1, ${set} where ${where}`, [author])
   }
-  const [old, next] = [await bench.connect(), await bench.connect()]
-  await old.query('begin')
-  await fence.admit(old, makeGrant('prices', 'old', 1))
-  await old.query('rollback')
-  await write(next, 'next', 2)
-  await write(old, 'old', 1)
-  expect(await bench.server.sql('select author from prices')).toEqual([{ author: 'next' }])
+  const oldHolder = await fixture.connect()
+  const nextHolder = await fixture.connect()
+
+  await oldHolder.query('begin')
+  await fence.admit(oldHolder, makeGrant('prices', 'old', 1))
+  await oldHolder.query('rollback')
+  await write(nextHolder, 'next', 2)
+  await write(oldHolder, 'old', 1)
+
+  expect(await fixture.server.sql('select author from prices')).toEqual([{ author: 'next' }])
 })
 
-it("MikroORM's transaction returns an entity that the request loaded before it, unless it has `clear`", async () => {
-  await bench.server.sql('create table counters (id int primary key, n int); insert into counters values (1, 0)')
+it('a transaction of MikroORM reads a stale entity that was loaded before it, unless `clear` is set', async () => {
+  await fixture.server.sql('create table counters (id int primary key, n int); insert into counters values (1, 0)')
   const { readAgain } = await loadCounters()
-  const increment = () => bench.server.sql('update counters set n = n + 1')
-  expect(await readAgain(bench.server.url, increment, {})).toBe(0)
-  expect(await readAgain(bench.server.url, increment, { clear: true })).toBe(2)
+  const increment = () => fixture.server.sql('update counters set n = n + 1')
+
+  // Each call loads the counter, increments it in the database, and reads it again in a transaction.
+  expect(await readAgain(fixture.server.url, increment, {})).toBe(0)
+  expect(await readAgain(fixture.server.url, increment, { clear: true })).toBe(2)
 })
 
 it.each<[string, (tx: pg.PoolClient, fail: (error: unknown) => void) => unknown]>([
@@ -134,56 +142,71 @@ it.each<[string, (tx: pg.PoolClient, fail: (error: unknown) => void) => unknown]
   ['a callback in the config', (tx, callback) => tx.query({ text: 'select 1', callback } as pg.QueryConfig)],
   ['a submittable, such as a cursor', (tx, fail) => tx.query(new pg.Query('select 1')).on('error', fail)],
 ])('with pg, a late statement through %s gets the error, and leaves no unhandled rejection', async (_, send) => {
-  const tx = await fence.transaction(bench.createPool(), makeUniqueGrant(), (tx) => tx)
-  await expect(new Promise((_, reject) => send(tx, reject))).rejects.toThrow('the fenced transaction has ended')
+  const endedTx = await fence.transaction(fixture.createPool(), makeUniqueGrant(), (tx) => tx)
+
+  await expect(new Promise((_, reject) => send(endedTx, reject))).rejects.toThrow('the fenced transaction has ended')
 })
 
-it("with pg, a function that goes on after Drizzle's own transaction is warned of, and stores all its writes", async () => {
-  const [ids, warn] = [[uniqueName(), uniqueName()], spyOnWarnings()]
-  await fence.transaction(bench.createPool(), makeUniqueGrant(), async (tx) => {
+it('with pg, Drizzle transactions inside fence.transaction cause a warning, and all writes are stored', async () => {
+  const ids = [uniqueName(), uniqueName()]
+  const warn = spyOnWarnings()
+
+  // Drizzle's first commit also ends the fenced transaction, so the second write has no fence.
+  await fence.transaction(fixture.createPool(), makeUniqueGrant(), async (tx) => {
     for (const id of ids) await drizzle(tx).transaction((inner) => inner.execute(insertNoteSql(id)))
   })
-  expect(await bench.server.sql('select from notes where id = any($1)', [ids])).toHaveLength(2)
+
+  expect(await fixture.server.sql('select from notes where id = any($1)', [ids])).toHaveLength(2)
   expect(warn.mock.lastCall?.[1].nextStep).toContain('savepoint')
 })
 
 it('with pg, savepoints, other notices, a failed commit and a commit outside the fence cause no warning', async () => {
-  const [pool, warn] = [bench.createPool({ max: 1 }), spyOnWarnings()]
-  const run = (sql: string) => fence.transaction(pool, makeUniqueGrant(), (tx) => tx.query(sql))
-  await run('create table deferred (id int unique deferrable initially deferred)')
-  await expect(run('insert into deferred values (1), (1)')).rejects.toThrow('duplicate key')
-  await run('savepoint a; rollback to savepoint a; drop table if exists absent')
+  const pool = fixture.createPool({ max: 1 })
+  const warn = spyOnWarnings()
+  const runFenced = (sql: string) => fence.transaction(pool, makeUniqueGrant(), (tx) => tx.query(sql))
+
+  // The deferred constraint makes the commit fail, and `drop table if exists` makes the server send a notice.
+  await runFenced('create table deferred (id int unique deferrable initially deferred)')
+  await expect(runFenced('insert into deferred values (1), (1)')).rejects.toThrow('duplicate key')
+  await runFenced('savepoint a; rollback to savepoint a; drop table if exists absent')
   await pool.query('commit')
+
   expect(warn).not.toHaveBeenCalled()
 })
 
-it('with pg, a failed fence.transaction keeps its connection', async () => {
-  const pool = bench.createPool({ max: 1 })
+it('with pg, a failed fence.transaction keeps its connection in the pool', async () => {
+  const pool = fixture.createPool({ max: 1 })
+
   await expect(fence.transaction(pool, makeUniqueGrant(), () => Promise.reject(BRANCH_FAILURE))).rejects.toBe(
     BRANCH_FAILURE,
   )
+
   expect(pool.totalCount).toBe(1)
 })
 
 it.each(clientKinds)(
   'with $name, an ordinary promise in a returned array does not delay the commit',
   async ({ open }) => {
-    const { client } = bench.closeAfterSuite(open(bench.server.url))
-    const work = async () => [new Promise(() => {})]
-    expect(await fence.transaction(client, makeUniqueGrant(), work)).toHaveLength(1)
-    await inJournal('delete', client)(makeUniqueGrant(), work)
+    const { client } = fixture.closeAfterSuite(open(fixture.server.url))
+    const returnPendingPromise = async () => [new Promise(() => {})]
+
+    // Both calls would hang if they awaited the promise.
+    expect(await fence.transaction(client, makeUniqueGrant(), returnPendingPromise)).toHaveLength(1)
+    await createJournalRunner('delete', client)(makeUniqueGrant(), returnPendingPromise)
   },
 )
 
-it("with pg, the journal's locks are free once a delete has rejected, although a statement was still running", async () => {
-  const observer = await bench.connect()
+it('with pg, a journal delete that fails during a statement frees its locks before it rejects', async () => {
+  const observer = await fixture.connect()
   let pid: unknown
-  const deleting = inJournal('delete', bench.createPool())(makeUniqueGrant(), async (_, tx) => {
+
+  const deleting = createJournalRunner('delete', fixture.createPool())(makeUniqueGrant(), async (_, tx) => {
     const { query } = createClientExecutor(tx)
     pid = (await query('select pg_backend_pid()')).rows[0]?.[0]
     await Promise.all([query('select pg_sleep(0.3)'), Promise.reject(BRANCH_FAILURE)])
   })
   await expect(deleting).rejects.toBe(BRANCH_FAILURE)
+
   const { rows } = await observer.query("select from pg_locks where locktype = 'advisory' and pid = $1", [pid])
   expect(rows).toEqual([])
 })

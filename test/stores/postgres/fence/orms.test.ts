@@ -1,4 +1,4 @@
-// Fences and records in the transactions of ORMs and drivers on Postgres.
+// Runs the shared tests of fences and idempotency records on Postgres, in the transactions of each ORM and driver.
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
@@ -14,31 +14,33 @@ import { makeGrant, PostgresFixture } from '../harness.js'
 import { definePrisma8Tests } from './prisma8-cases.js'
 import { defineRareStatementTests } from './rare-statement-cases.js'
 
-// The pools of all entrances are open together, with up to ten connections each.
-const bench = PostgresFixture.forSuite({ settings: ['max_connections = 600'] })
-beforeAll(() => bench.server.sql('create table notes (id text primary key)'))
+// The pools of all entry points are open together, with up to ten connections each.
+const fixture = PostgresFixture.forSuite({ settings: ['max_connections = 600'] })
+beforeAll(() => fixture.server.sql('create table notes (id text primary key)'))
 
-const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
-const has = async (id: string) => (await bench.server.sql('select from notes where id = $1', [id])).length > 0
+const ormOptions = () => ({ engine: 'postgres', url: fixture.server.url }) as const
+const hasNote = async (id: string) => (await fixture.server.sql('select from notes where id = $1', [id])).length > 0
 
 defineOrmTests([...ORMS, ...POSTGRES_ONLY_ORMS, ...LATEST_ORMS], {
-  ormOptions: place,
+  ormOptions,
   createFence: (table) => postgresFence({ table }),
-  createRecords: (table) => bench.closeAfterSuite(postgresRecords(bench.createPool(), { table })),
+  createRecords: (table) => fixture.closeAfterSuite(postgresRecords(fixture.createPool(), { table })),
   createStore: postgresStore,
-  leases: () => bench.closeAfterSuite(postgresStore(bench.createPool())),
-  hasNote: has,
+  leases: () => fixture.closeAfterSuite(postgresStore(fixture.createPool())),
+  hasNote,
 })
-defineRareStatementTests([...ORMS, 'Prisma 7', ...LATEST_ORMS], bench)
-definePrisma8Tests(bench, has)
+defineRareStatementTests([...ORMS, 'Prisma 7', ...LATEST_ORMS], fixture)
+definePrisma8Tests(fixture, hasNote)
 
-it('a Prisma extension that opens a transaction for each statement is rejected, with what to pass', async () => {
-  const orm = await (await loadOrms()).prismaWithTenant(place())
+it('a Prisma extension with a transaction per statement is rejected, and the error says what to pass', async () => {
+  const orm = await (await loadOrms()).prismaWithTenant(ormOptions())
   onTestFinished(async () => void (await orm.close()))
-  const [fence, grant] = [postgresFence({ table: 'fence_0' }), makeGrant('tenant', 'a')]
-  await fence.install(bench.createPool())
-  await bench.createStore().acquire({ ...grant, ttlMs: 60_000 })
-  const records = bench.closeAfterSuite(postgresRecords(bench.createPool()))
+  const fence = postgresFence({ table: 'fence_0' })
+  const grant = makeGrant('tenant', 'a')
+  await fence.install(fixture.createPool())
+  await fixture.createStore().acquire({ ...grant, ttlMs: 60_000 })
+  const records = fixture.closeAfterSuite(postgresRecords(fixture.createPool()))
+
   for (const call of [
     (tx: never) => fence.admit(tx, grant),
     (tx: never) => fence.whileHeld(tx, grant),
@@ -50,20 +52,20 @@ it('a Prisma extension that opens a transaction for each statement is rejected, 
   }
 })
 
-describe('every entrance', () => {
-  const ask = async (tx: unknown, sql: string) =>
+describe('every entry point', () => {
+  const queryValue = async (tx: unknown, sql: string) =>
     (await createClientExecutor(tx).query(sql)).rows[0]?.[0] as string | undefined
-  const writer = (tx: unknown) => (id: string) => ask(tx, `insert into notes values ('${id}')`)
+  const createNoteWriter = (tx: unknown) => (id: string) => queryValue(tx, `insert into notes values ('${id}')`)
 
-  function driver({ user, max = 10 }: { user?: string; max?: number } = {}): Client {
-    const url = Object.assign(new URL(bench.server.url), user && { username: user })
+  function openPg({ user, max = 10 }: { user?: string; max?: number } = {}): Client {
+    const url = Object.assign(new URL(fixture.server.url), user && { username: user })
     const pool = createPgPool(url.href, { max })
     return {
       async transaction(work) {
         const tx = await pool.connect()
         try {
           await tx.query('begin')
-          const result = await work(tx as never, writer(tx))
+          const result = await work(tx as never, createNoteWriter(tx))
           await tx.query('commit')
           return result
         } finally {
@@ -74,32 +76,40 @@ describe('every entrance', () => {
     }
   }
 
-  const onPostgresJs = (sql: Pick<postgres.Sql, 'begin' | 'end'>): Client => ({
-    transaction: (work) => sql.begin((tx) => work(tx as never, writer(tx))),
+  const wrapPostgresJs = (sql: Pick<postgres.Sql, 'begin' | 'end'>): Client => ({
+    transaction: (work) => sql.begin((tx) => work(tx as never, createNoteWriter(tx))),
     close: () => sql.end({ timeout: 1 }),
   })
-  const onPool = (pool: { end(): unknown }): Client => ({ pool, transaction: Promise.reject, close: () => pool.end() })
+  /** For `fence.transaction`, which opens its own transaction on `pool`. */
+  const wrapPool = (pool: { end(): unknown }): Client => ({
+    pool,
+    transaction: Promise.reject,
+    close: () => pool.end(),
+  })
 
   const engine: Engine = {
     createFence: postgresFence,
     async install(fence) {
-      await fence.install(bench.createPool() as never)
-      await bench.server.sql(`create role first login; create role second login;
+      await fence.install(fixture.createPool() as never)
+      await fixture.server.sql(`create role first login; create role second login;
         grant select, insert, update on holdfast_fence, notes to first, second`)
     },
-    queryValue: ask,
+    queryValue,
     connectionIdSql: 'select pg_backend_pid()::text as id',
     async killConnection(pid) {
-      const terminate = 'select pg_terminate_backend(pid) from pg_stat_activity where pid = $1'
-      await waitUntil('the backend has exited', async () => (await bench.server.sql(terminate, [pid])).length === 0)
+      const terminateSql = 'select pg_terminate_backend(pid) from pg_stat_activity where pid = $1'
+      await waitUntil(
+        'the backend has exited',
+        async () => (await fixture.server.sql(terminateSql, [pid])).length === 0,
+      )
     },
-    hasNote: has,
-    driver,
+    hasNote,
+    driver: openPg,
     raisesTokenOutsideTransaction: true,
     waitForLockWaits: (count) =>
       waitUntil(
         'lock waits',
-        async () => (await bench.server.sql('select from pg_locks where not granted')).length >= count,
+        async () => (await fixture.server.sql('select from pg_locks where not granted')).length >= count,
       ),
     async legacyAdmit(tx, grant) {
       const fence = postgresFence()
@@ -113,19 +123,19 @@ describe('every entrance', () => {
     lockTimeoutSql: "select current_setting('lock_timeout') as ms",
   }
 
-  const close = defineEntryPointTests(engine, {
-    'fence.transaction on pg': () => onPool(createPgPool(bench.server.url)),
-    'fence.transaction on postgres.js 3': () => onPool(postgres(bench.server.url)),
-    'fence.transaction on postgres.js 4': () => onPool(postgres4(bench.server.url)),
-    pg: driver,
-    'postgres.js 3': () => onPostgresJs(postgres(bench.server.url)),
-    'postgres.js 4': () => onPostgresJs(postgres4(bench.server.url) as never),
+  const closeClients = defineEntryPointTests(engine, {
+    'fence.transaction on pg': () => wrapPool(createPgPool(fixture.server.url)),
+    'fence.transaction on postgres.js 3': () => wrapPool(postgres(fixture.server.url)),
+    'fence.transaction on postgres.js 4': () => wrapPool(postgres4(fixture.server.url)),
+    pg: openPg,
+    'postgres.js 3': () => wrapPostgresJs(postgres(fixture.server.url)),
+    'postgres.js 4': () => wrapPostgresJs(postgres4(fixture.server.url) as never),
     ...Object.fromEntries(
       ([...ORMS, ...LATEST_ORMS, 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'] as const).map((name) => [
         name,
-        async () => (await (await loadOrms())[name](place())) as unknown as Client,
+        async () => (await (await loadOrms())[name](ormOptions())) as unknown as Client,
       ]),
     ),
   })
-  afterAll(close)
+  afterAll(closeClients)
 })

@@ -1,4 +1,4 @@
-// The fence in transactions of query builders, as the docs show it. Guarantee G7.
+// `fence.statement` and `fence.verify` in the transactions of Drizzle, Kysely and Knex. Guarantee G7.
 import { sql as drizzleSql } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/node-postgres'
 import knexFactory from 'knex'
@@ -9,43 +9,45 @@ import type { Grant } from '../../../../src/protocol/contract.js'
 import { postgresFence } from '../../../../src/stores/postgres/index.js'
 import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 const fence = postgresFence()
 
 beforeAll(async () => {
-  await fence.install(bench.createPool())
-  await bench.server.sql('create table reports (id text primary key, body text)')
+  await fence.install(fixture.createPool())
+  await fixture.server.sql('create table reports (id text primary key, body text)')
 })
 
-/**
- * Writes under a grant, in a transaction of the builder: the body first, so that a refusal has something to roll back.
- */
-type Write = (grant: Grant, id: string, body: string) => Promise<unknown>
+interface ReportWriter {
+  /** Writes the report before it checks the grant, so that a rejected check has something to roll back. */
+  write(grant: Grant, id: string, body: string): Promise<unknown>
+  close(): Promise<unknown>
+}
 
-const builders: Record<string, () => { write: Write; end(): Promise<unknown> }> = {
+const QUERY_BUILDERS: Record<string, () => ReportWriter> = {
   drizzle() {
-    const db = drizzle(bench.createPool())
+    const db = drizzle(fixture.createPool())
     return {
       write: (grant, id, body) =>
         db.transaction(async (tx) => {
           await tx.execute(
             drizzleSql`insert into reports values (${id}, ${body}) on conflict (id) do update set body = excluded.body`,
           )
+
           const { sql, params } = fence.statement(grant)
-          // Drizzle numbers the values itself: the text is cut at the places, and the values are put in.
+          // Drizzle numbers its parameters itself, so the SQL is split at its placeholders and joined with the values.
           const parts = sql.split(/\$\d/).map((part) => drizzleSql.raw(part))
           const query = drizzleSql.join(
             parts.flatMap((part, i) => (i === 0 ? [part] : [drizzleSql`${params[i - 1]}`, part])),
           )
           fence.verify((await tx.execute(query)).rows)
         }),
-      async end() {},
+      async close() {},
     }
   },
 
   kysely() {
     const db = new Kysely<{ reports: { id: string; body: string } }>({
-      dialect: new PostgresDialect({ pool: bench.createPool() }),
+      dialect: new PostgresDialect({ pool: fixture.createPool() }),
     })
     return {
       write: (grant, id, body) =>
@@ -55,39 +57,45 @@ const builders: Record<string, () => { write: Write; end(): Promise<unknown> }> 
             .values({ id, body })
             .onConflict((conflict) => conflict.column('id').doUpdateSet({ body }))
             .execute()
+
           const { sql, params } = fence.statement(grant)
           fence.verify((await tx.executeQuery(CompiledQuery.raw(sql, [...params]))).rows)
         }),
-      async end() {},
+      async close() {},
     }
   },
 
   knex() {
-    const db = knexFactory({ client: 'pg', connection: bench.server.url })
+    const db = knexFactory({ client: 'pg', connection: fixture.server.url })
     return {
       write: (grant, id, body) =>
         db.transaction(async (tx) => {
           await tx('reports').insert({ id, body }).onConflict('id').merge()
+
           const { sql, params } = fence.statement(grant)
           fence.verify((await tx.raw(sql.replaceAll(/\$\d/g, '?'), params)).rows)
         }),
-      end: () => db.destroy(),
+      close: () => db.destroy(),
     }
   },
 }
 
-describe.each(Object.keys(builders))('%s', (name) => {
+describe.each(Object.entries(QUERY_BUILDERS))('%s', (_, openWriter) => {
   it('the fence admits the newest holder, and a stale write is rolled back', async () => {
-    const { write, end } = (builders[name] as () => { write: Write; end(): Promise<unknown> })()
+    const { write, close } = openWriter()
     const id = uniqueName()
-    const body = async () => (await bench.server.sql('select body from reports where id = $1', [id]))[0]?.body
+    const readBody = async () => (await fixture.server.sql('select body from reports where id = $1', [id]))[0]?.body
+
     await write(makeGrant(id, 'first', 9), id, 'nine')
     await write(makeGrant(id, 'second', 10), id, 'ten')
+
+    // A lower token is stale, and so is the highest token with another claim.
     await expect(write(makeGrant(id, 'first', 9), id, 'late')).rejects.toBeInstanceOf(StaleTokenError)
     await expect(write(makeGrant(id, 'other', 10), id, 'other')).rejects.toBeInstanceOf(StaleTokenError)
-    expect(await body()).toBe('ten')
+    expect(await readBody()).toBe('ten')
+
     await write(makeGrant(id, 'second', 10), id, 'ten again')
-    expect(await body()).toBe('ten again')
-    await end()
+    expect(await readBody()).toBe('ten again')
+    await close()
   })
 })
