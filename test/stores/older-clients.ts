@@ -1,4 +1,5 @@
-// Loads the releases of test/clients/oldest, or gives them to an application in a process of its own.
+// Gives tests the oldest supported database clients, which are installed in test/clients/oldest. A test either loads
+// one directly, or runs an application that depends on it in a separate process.
 import { execFile } from 'node:child_process'
 import { existsSync, mkdirSync, symlinkSync } from 'node:fs'
 import { createRequire } from 'node:module'
@@ -9,10 +10,11 @@ import { createServerFolder } from '../servers/folders.js'
 
 export const OLDEST_FOLDER: string = join(ROOT, 'test/clients/oldest')
 
-/** A client whose oldest release is also that of the other tests is installed in a folder above. */
+/** Also searches the parent folders, where a client is installed if the other tests use its oldest release too. */
 export function findOldClientFolder(name: string): string {
   if (!existsSync(join(OLDEST_FOLDER, 'node_modules')))
     throw new Error('install the older clients: npm test -- clients')
+
   const folders = [OLDEST_FOLDER, dirname(OLDEST_FOLDER), ROOT].map((folder) => join(folder, 'node_modules', name))
   return folders.find(existsSync) as string
 }
@@ -28,18 +30,19 @@ export function createAppWithPackages(packages: Readonly<Record<string, string>>
     mkdirSync(dirname(path), { recursive: true })
     symlinkSync(target, path)
   }
+
   link('holdfast', ROOT)
-  for (const [name, installed] of Object.entries(packages)) link(name, findOldClientFolder(installed))
+  for (const [name, installedName] of Object.entries(packages)) link(name, findOldClientFolder(installedName))
   return folder
 }
 
-interface Exit {
+interface ProcessResult {
   /** Null if the process did not exit by itself. */
   readonly code: number | null
   readonly output: string
 }
 
-export function runNode(cwd: string, ...args: string[]): Promise<Exit> {
+export function runNode(cwd: string, ...args: string[]): Promise<ProcessResult> {
   const options = { cwd, env: { ...process.env, ...fastStartEnv() }, timeout: 45_000, killSignal: 'SIGKILL' } as const
   return new Promise((resolve) => {
     const child = execFile(process.execPath, ['--no-deprecation', ...args], options, (_, stdout, stderr) =>
@@ -48,5 +51,5 @@ export function runNode(cwd: string, ...args: string[]): Promise<Exit> {
   })
 }
 
-export const runCli = (cwd: string, ...args: string[]): Promise<Exit> =>
+export const runCli = (cwd: string, ...args: string[]): Promise<ProcessResult> =>
   runNode(cwd, join(ROOT, 'dist/cli/main.js'), ...args)

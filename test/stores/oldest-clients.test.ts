@@ -1,4 +1,5 @@
-// The main jobs and the command, with each release that docs/supported-versions.md names as a client's oldest.
+// Holdfast must work with the oldest release of each database client that docs/supported-versions.md lists. Each test
+// gives an application only that release, and runs the main features (main-jobs.mjs) and the CLI in it.
 import { cpSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
@@ -13,80 +14,89 @@ import { createAppWithPackages, findOldClientFolder, OLDEST_FOLDER, runCli, runN
 
 const HOST = '127.0.0.1'
 
-async function started<Server extends { stop(): Promise<void> }>(kind: { start(): Promise<Server> }): Promise<Server> {
-  const server = await kind.start()
+async function startForTest<Server extends { stop(): Promise<void> }>(serverClass: {
+  start(): Promise<Server>
+}): Promise<Server> {
+  const server = await serverClass.start()
   onTestFinished(() => server.stop())
   return server
 }
 
-const redis = async () => `redis://${HOST}:${(await started(RedisServer)).port}`
-const cluster = async () => `redis+cluster://${HOST}:${(await started(RedisCluster)).ports[0]}`
-const postgres = async () => (await started(PostgresServer)).url
-const mysql = async () => `mysql://root@${HOST}:${(await started(MysqlServer)).port}/test`
-const mongodb = async () => (await started(MongodbServer)).url
-const nats = async () => `nats://${HOST}:${(await started(NatsServer)).port}`
-const sqlite = async () => 'sqlite:leases.db'
+const startRedis = async () => `redis://${HOST}:${(await startForTest(RedisServer)).port}`
+const startRedisCluster = async () => `redis+cluster://${HOST}:${(await startForTest(RedisCluster)).ports[0]}`
+const startPostgres = async () => (await startForTest(PostgresServer)).url
+const startMysql = async () => `mysql://root@${HOST}:${(await startForTest(MysqlServer)).port}/test`
+const startMongodb = async () => (await startForTest(MongodbServer)).url
+const startNats = async () => `nats://${HOST}:${(await startForTest(NatsServer)).port}`
+const sqliteUrl = async () => 'sqlite:leases.db'
 
-async function kubernetes(application: string): Promise<string> {
-  const server = await started(KubernetesServer)
+async function startKubernetes(appFolder: string): Promise<string> {
+  const server = await startForTest(KubernetesServer)
   const { name, token } = await server.namespace()
+
   const config = {
     clusters: [{ name, cluster: { server: server.url, 'certificate-authority-data': btoa(server.ca) } }],
     users: [{ name, user: { token } }],
     contexts: [{ name, context: { cluster: name, user: name } }],
     'current-context': name,
   }
-  writeFileSync(join(application, 'kubeconfig'), JSON.stringify(config))
+  writeFileSync(join(appFolder, 'kubeconfig'), JSON.stringify(config))
   return `kubernetes:${name}?kubeconfig=kubeconfig`
 }
 
 interface Client {
   readonly name: string
   /** The name in package.json, if that is an alias. */
-  readonly installed?: string
-  readonly beside?: Readonly<Record<string, string>>
+  readonly installedName?: string
+  /** Additional packages that the application needs, as a map from imported names to installed names. */
+  readonly extraPackages?: Readonly<Record<string, string>>
   /** Starts a server, and returns the store's URL. */
-  start(application: string): Promise<string>
+  start(appFolder: string): Promise<string>
 }
 
 const CLIENTS: readonly Client[] = [
-  { name: 'pg', start: postgres },
-  { name: 'postgres', start: postgres },
-  { name: 'mysql2', start: mysql },
-  { name: 'mongodb', start: mongodb },
-  { name: 'mongoose', beside: { mongodb: 'mongoose/node_modules/mongodb' }, start: mongodb },
-  { name: 'ioredis', start: redis },
-  { name: 'iovalkey', start: redis },
-  { name: 'redis', start: redis },
-  { name: 'redis', installed: 'redis46', start: cluster },
-  { name: '@nats-io/kv', beside: { '@nats-io/transport-node': '@nats-io/transport-node' }, start: nats },
-  { name: '@kubernetes/client-node', start: kubernetes },
-  { name: '@photostructure/sqlite', start: sqlite },
-  { name: 'better-sqlite3', start: sqlite },
-  { name: 'libsql', start: sqlite },
+  { name: 'pg', start: startPostgres },
+  { name: 'postgres', start: startPostgres },
+  { name: 'mysql2', start: startMysql },
+  { name: 'mongodb', start: startMongodb },
+  { name: 'mongoose', extraPackages: { mongodb: 'mongoose/node_modules/mongodb' }, start: startMongodb },
+  { name: 'ioredis', start: startRedis },
+  { name: 'iovalkey', start: startRedis },
+  { name: 'redis', start: startRedis },
+  { name: 'redis', installedName: 'redis46', start: startRedisCluster },
+  { name: '@nats-io/kv', extraPackages: { '@nats-io/transport-node': '@nats-io/transport-node' }, start: startNats },
+  { name: '@kubernetes/client-node', start: startKubernetes },
+  { name: '@photostructure/sqlite', start: sqliteUrl },
+  { name: 'better-sqlite3', start: sqliteUrl },
+  { name: 'libsql', start: sqliteUrl },
 ]
 
-const releaseOf = ({ name, installed = name }: Client): string =>
-  `${name} ${JSON.parse(readFileSync(join(findOldClientFolder(installed), 'package.json'), 'utf8')).version}`
+const nameWithVersion = ({ name, installedName = name }: Client): string =>
+  `${name} ${JSON.parse(readFileSync(join(findOldClientFolder(installedName), 'package.json'), 'utf8')).version}`
 
-it('the docs name the oldest releases that are tested', () => {
+it('docs/supported-versions.md lists the oldest client releases that are tested', () => {
   const page = readFileSync(join(ROOT, 'docs/supported-versions.md'), 'utf8')
   const section = page.split(/^#+ /m).find((text) => text.startsWith('Clients\n')) ?? ''
-  const named = [...section.matchAll(/^\| `(.+?)`.*?\| (.+?) \|/gm)].map(([, name, version]) => `${name} ${version}`)
-  expect(named).toEqual(CLIENTS.map(releaseOf))
+  const documentedReleases = [...section.matchAll(/^\| `(.+?)`.*?\| (.+?) \|/gm)].map(
+    ([, name, version]) => `${name} ${version}`,
+  )
+
+  expect(documentedReleases).toEqual(CLIENTS.map(nameWithVersion))
 })
 
-it.each(CLIENTS.map((client) => [releaseOf(client), client] as const))(
-  'with %s, the main jobs and the command work, and their processes exit',
-  async (_, { name, installed = name, beside, start }) => {
-    const application = createAppWithPackages({ [name]: installed, ...beside })
-    for (const file of ['main-jobs.mjs', 'connectors.mjs']) cpSync(join(OLDEST_FOLDER, file), join(application, file))
-    const url = await start(application)
-    expect(await runNode(application, 'main-jobs.mjs', name, url)).toEqual({
+it.each(CLIENTS.map((client) => [nameWithVersion(client), client] as const))(
+  'with %s, the main features and the CLI work, and their processes exit',
+  async (_, { name, installedName = name, extraPackages, start }) => {
+    const appFolder = createAppWithPackages({ [name]: installedName, ...extraPackages })
+    for (const file of ['main-jobs.mjs', 'connectors.mjs']) cpSync(join(OLDEST_FOLDER, file), join(appFolder, file))
+    const url = await start(appFolder)
+
+    expect(await runNode(appFolder, 'main-jobs.mjs', name, url)).toEqual({
       code: 0,
       output: expect.stringMatching(/^done\n/),
     })
-    const listed = await runCli(application, 'ls', '--store', url)
-    expect(listed).toEqual({ code: 0, output: expect.stringContaining('report') })
+
+    const listing = await runCli(appFolder, 'ls', '--store', url)
+    expect(listing).toEqual({ code: 0, output: expect.stringContaining('report') })
   },
 )

@@ -1,5 +1,6 @@
-// All open connections of a store go silent, many of them idle, while new ones work. Each client has the options of the
-// first example on its store's page. test/everyday/ stages this event for all features, with fewer connections.
+// A store must recover when all of its connections become half-open, many of them idle, while new connections work. A
+// proxy causes this by dropping their data. Each client has the options of the first example on its store's page.
+// test/everyday/ stages the same event for all features, with fewer connections.
 import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { MongoClient } from 'mongodb'
@@ -20,56 +21,59 @@ import { mountServiceAccount } from './kubernetes/harness.js'
 import { readDocumentedOptions } from './page-options.js'
 
 type Defer = (cleanUp: () => unknown) => void
-type Open = (defer: Defer) => Promise<[LeaseStore, ServerProxy]>
+type OpenStore = (defer: Defer) => Promise<[LeaseStore, ServerProxy]>
 
-async function addressOf(server: { port: number; stop(): Promise<void> }, defer: Defer): Promise<ServerProxy> {
-  const address = await ServerProxy.start(server)
-  defer(() => Promise.all([address.stop(), server.stop()]))
-  return address
+async function startProxy(server: { port: number; stop(): Promise<void> }, defer: Defer): Promise<ServerProxy> {
+  const proxy = await ServerProxy.start(server)
+  defer(() => Promise.all([proxy.stop(), server.stop()]))
+  return proxy
 }
 
-const STORES: Record<string, Open> = {
+const STORES: Record<string, OpenStore> = {
   async etcd(defer) {
-    const address = await addressOf(await EtcdServer.start(), defer)
-    return [etcdStore({ endpoints: [`http://127.0.0.1:${address.port}`] }), address]
+    const proxy = await startProxy(await EtcdServer.start(), defer)
+    return [etcdStore({ endpoints: [`http://127.0.0.1:${proxy.port}`] }), proxy]
   },
   async nats(defer) {
-    const address = await addressOf(await NatsServer.start(), defer)
+    const proxy = await startProxy(await NatsServer.start(), defer)
     const connection = await connect({
       ...readDocumentedOptions('nats', 'connect'),
-      servers: `127.0.0.1:${address.port}`,
+      servers: `127.0.0.1:${proxy.port}`,
     })
     defer(() => connection.close())
-    return [natsStore(await new Kvm(connection).create('leases')), address]
+    return [natsStore(await new Kvm(connection).create('leases')), proxy]
   },
   async kubernetes(defer) {
     const server = await KubernetesServer.start()
-    const address = await addressOf(server, defer)
-    const { api, remove } = mountServiceAccount(server, await server.namespace(), { port: address.port })
+    const proxy = await startProxy(server, defer)
+    const { api, remove } = mountServiceAccount(server, await server.namespace(), { port: proxy.port })
     defer(remove)
-    return [kubernetesStore(api, { namespace: api.namespace }), address]
+    return [kubernetesStore(api, { namespace: api.namespace }), proxy]
   },
   async mongodb(defer) {
-    const address = await addressOf(await MongodbServer.startStandalone(), defer)
-    const url = `mongodb://127.0.0.1:${address.port}/app`
+    const proxy = await startProxy(await MongodbServer.startStandalone(), defer)
+    const url = `mongodb://127.0.0.1:${proxy.port}/app`
     const client = new MongoClient(url, readDocumentedOptions('mongodb', 'connect'))
     defer(() => client.close())
-    return [mongodbStore(client.db()), address]
+    return [mongodbStore(client.db()), proxy]
   },
 }
 
 it.runIf(SOAK).for(Object.entries(STORES))(
-  'on %s, a lease with the default TTL outlives silent connections, and new locks work',
+  'on %s, a lease with the default TTL stays held when all connections become half-open, and new locks work',
   { concurrent: true, timeout: 240_000 },
-  async ([, open], { onTestFinished }) => {
-    const [store, address] = await open((cleanUp) => onTestFinished(async () => void (await cleanUp())))
+  async ([, openStore], { onTestFinished }) => {
+    const [store, proxy] = await openStore((cleanUp) => onTestFinished(async () => void (await cleanUp())))
     const leases = createLeases({ store, onEvent() {} })
     onTestFinished(() => leases.close())
     const lease = await leases.acquire('kept', { waitMs: 60_000 })
-    await Promise.all(Array.from({ length: 30 }, (_, n) => leases.inspect(`key-${n}`)))
-    address.silence()
-    const expiryMs = performance.now() + 30_000
+    // Concurrent requests make the client open many connections, which are idle afterwards.
+    await Promise.all(Array.from({ length: 30 }, (_, i) => leases.inspect(`key-${i}`)))
+
+    proxy.silence()
+    const expiryMs = performance.now() + 30_000 // the default TTL
     await waitUntil('the end of the TTL', () => performance.now() > expiryMs, 60_000)
+
     expect(lease.held).toBe(true)
     await lease.release()
     expect(await leases.hold('new', { waitMs: 60_000 }, () => 'done')).toBe('done')

@@ -1,18 +1,24 @@
-// The batcher of the SQL stores: which operations share a statement, which wait, and what each call resolves to.
+// `Batcher` lets concurrent operations of an SQL store share a statement. These tests check which operations are sent
+// together, which have to wait, and how each call settles.
 import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../src/core/errors.js'
 import { Batcher, type BatcherOptions } from '../../../src/stores/shared/batcher.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 
-interface Sent {
+/** A statement that the batcher has sent. It keeps running until the test calls `succeed` or `fail`. */
+interface SentStatement {
   readonly ops: readonly string[]
   readonly timeoutMs: number | undefined
-  answer(): Promise<void>
+  succeed(): Promise<void>
   fail(error: Error): Promise<void>
 }
 
+/**
+ * An operation is a string, whose key is the part before any `#`. The response to `a` is `a!`. An error whose message
+ * starts with "bad" may have been caused by a single operation.
+ */
 function setUp(options: Partial<BatcherOptions<string, string>> = {}) {
-  const sent: Sent[] = []
+  const statements: SentStatement[] = []
   const clock = new VirtualClock()
   const batcher = new Batcher<string, string>({
     keyOf: (op) => op.split('#')[0] ?? '',
@@ -20,137 +26,158 @@ function setUp(options: Partial<BatcherOptions<string, string>> = {}) {
     clock,
     send: (ops, timeoutMs) =>
       new Promise((resolve, reject) => {
-        const settled = async (end: () => void) => {
-          end()
-          await turn()
+        const settleAndFlush = async (settle: () => void) => {
+          settle()
+          await flushPromises()
         }
-        sent.push({
+        statements.push({
           ops,
           timeoutMs,
-          answer: () => settled(() => resolve(ops.map((op) => `${op}!`))),
-          fail: (error) => settled(() => reject(error)),
+          succeed: () => settleAndFlush(() => resolve(ops.map((op) => `${op}!`))),
+          fail: (error) => settleAndFlush(() => reject(error)),
         })
       }),
     ...options,
   })
+
+  /** For each call that has settled: its response, or "<operation>: <outcome> <message>" if it rejected. */
   const results: string[] = []
-  const ask = (op: string, timeoutMs?: number, signal?: AbortSignal) => {
+  const startCall = (op: string, timeoutMs?: number, signal?: AbortSignal) => {
     const call = { ...(timeoutMs === undefined ? {} : { timeoutMs }), ...(signal === undefined ? {} : { signal }) }
     batcher.run(op, call).then(
-      (answer) => results.push(answer),
+      (response) => results.push(response),
       (error) => results.push(`${op}: ${error.outcome ?? ''} ${error.message}`),
     )
   }
-  const batches = () => sent.map(({ ops }) => ops)
-  return { ask, sent, results, batches, clock, batcher }
+  const sentBatches = () => statements.map(({ ops }) => ops)
+  return { startCall, statements, results, sentBatches, clock, batcher }
 }
 
-/** Runs all callbacks of promises that are settled already. */
-const turn = () => new Promise<void>((resolve) => setImmediate(resolve))
-const none = (message: string) => new StoreError(message, { outcome: 'none' })
+/** Runs the callbacks of all promises that have already settled. */
+const flushPromises = () => new Promise<void>((resolve) => setImmediate(resolve))
+const notAppliedError = (message: string) => new StoreError(message, { outcome: 'none' })
 
-describe('a batch', () => {
-  it('has the operations of one turn of the event loop, and later those that came while a statement was running', async () => {
-    const { ask, sent, results, batches } = setUp()
-    for (const op of ['a', 'b']) ask(op)
-    await turn()
-    for (const op of ['c', 'd']) ask(op)
-    await turn()
-    ask('e')
-    await turn()
-    expect(batches()).toEqual([['a', 'b']])
-    await sent[0]?.answer()
-    expect(batches()).toEqual([
+describe('batching', () => {
+  it('concurrent calls share a statement, and calls that arrive while it runs share the next one', async () => {
+    const { startCall, statements, results, sentBatches } = setUp()
+
+    for (const op of ['a', 'b']) startCall(op)
+    await flushPromises()
+    for (const op of ['c', 'd']) startCall(op)
+    await flushPromises()
+    startCall('e')
+    await flushPromises()
+    expect(sentBatches()).toEqual([['a', 'b']])
+
+    await statements[0]?.succeed()
+    expect(sentBatches()).toEqual([
       ['a', 'b'],
       ['c', 'd', 'e'],
     ])
-    await sent[1]?.answer()
+
+    await statements[1]?.succeed()
     expect(results).toEqual(['a!', 'b!', 'c!', 'd!', 'e!'])
   })
 
-  it('an answer that cannot be read rejects its own call only', async () => {
-    const { batcher, sent } = setUp()
-    const read = (answer: string) => {
-      if (answer === 'a!') throw new Error('no token')
-      return answer.length
+  it('a response that cannot be parsed rejects only its own call', async () => {
+    const { batcher, statements } = setUp()
+    const parse = (response: string) => {
+      if (response === 'a!') throw new Error('no token')
+      return response.length
     }
-    const asked = Promise.allSettled(['a', 'bc'].map((op) => batcher.run(op, undefined, read)))
-    await turn()
-    await sent[0]?.answer()
-    expect(await asked).toMatchObject([{ reason: { message: 'no token' } }, { value: 3 }])
+
+    const calls = Promise.allSettled(['a', 'bc'].map((op) => batcher.run(op, undefined, parse)))
+    await flushPromises()
+    await statements[0]?.succeed()
+
+    expect(await calls).toMatchObject([{ reason: { message: 'no token' } }, { value: 'bc!'.length }])
   })
 
-  it('no more statements run at the same time than the option allows', async () => {
-    const { ask, sent, batches } = setUp({ statements: 2 })
+  it('with `statements: 2`, a third statement waits until one of the first two has finished', async () => {
+    const { startCall, statements, sentBatches } = setUp({ statements: 2 })
+
     for (const op of ['a', 'b', 'c', 'd']) {
-      ask(op)
-      await turn()
+      startCall(op)
+      await flushPromises()
     }
-    expect(batches()).toEqual([['a'], ['b']])
-    await sent[1]?.answer()
-    expect(batches()).toEqual([['a'], ['b'], ['c', 'd']])
+    expect(sentBatches()).toEqual([['a'], ['b']])
+
+    await statements[1]?.succeed()
+    expect(sentBatches()).toEqual([['a'], ['b'], ['c', 'd']])
   })
 
-  it('has each key once, batchMax operations at most, and the oldest first', async () => {
-    const { ask, sent, batches } = setUp({ batchMax: 3 })
-    for (const op of ['a#1', 'a#2', 'b#1', 'a#3', 'c#1', 'd#1']) ask(op)
-    await turn()
-    await sent[0]?.answer()
-    await sent[1]?.answer()
-    await sent[2]?.answer()
-    expect(batches()).toEqual([['a#1', 'b#1', 'c#1'], ['a#2', 'd#1'], ['a#3']])
+  it('a batch takes the oldest operations, at most `batchMax` of them, and one for each key', async () => {
+    const { startCall, statements, sentBatches } = setUp({ batchMax: 3 })
+
+    for (const op of ['a#1', 'a#2', 'b#1', 'a#3', 'c#1', 'd#1']) startCall(op)
+    await flushPromises()
+    await statements[0]?.succeed()
+    await statements[1]?.succeed()
+    await statements[2]?.succeed()
+
+    expect(sentBatches()).toEqual([['a#1', 'b#1', 'c#1'], ['a#2', 'd#1'], ['a#3']])
   })
 
-  it('has only operations of the same group as its oldest one', async () => {
-    const { ask, sent, batches } = setUp({ keyOf: (op) => op, groupOf: (op) => op.charAt(0) })
-    for (const op of ['a#1', 'b#1', 'a#2', 'b#2']) ask(op)
-    await turn()
-    await sent[0]?.answer()
-    expect(batches()).toEqual([
+  it('with `groupOf`, a batch takes only operations from the group of its oldest one', async () => {
+    const { startCall, statements, sentBatches } = setUp({ keyOf: (op) => op, groupOf: (op) => op.charAt(0) })
+
+    for (const op of ['a#1', 'b#1', 'a#2', 'b#2']) startCall(op)
+    await flushPromises()
+    await statements[0]?.succeed()
+
+    expect(sentBatches()).toEqual([
       ['a#1', 'a#2'],
       ['b#1', 'b#2'],
     ])
   })
 })
 
-describe('a statement that fails', () => {
-  it('rejects all calls with an unknown outcome, and with an error that no single operation can have caused', async () => {
-    for (const error of [new StoreError('bad, and cut off', { outcome: 'unknown' }), none('refused')]) {
-      const { ask, sent, results, batches } = setUp()
-      for (const op of ['a', 'b']) ask(op)
-      await turn()
-      await sent[0]?.fail(error)
+describe('failures', () => {
+  it('a failed batch is not resent if its outcome is unknown, or if no single operation can be the cause', async () => {
+    for (const error of [new StoreError('bad, and cut off', { outcome: 'unknown' }), notAppliedError('refused')]) {
+      const { startCall, statements, results, sentBatches } = setUp()
+      for (const op of ['a', 'b']) startCall(op)
+      await flushPromises()
+
+      await statements[0]?.fail(error)
+
       expect(results).toEqual([`a: ${error.outcome} ${error.message}`, `b: ${error.outcome} ${error.message}`])
-      expect(batches()).toHaveLength(1)
+      expect(sentBatches()).toHaveLength(1)
     }
   })
 
-  it('is sent again in halves when one operation may be the cause, and only that one rejects', async () => {
-    const { ask, sent, results, batches } = setUp()
-    for (const op of ['a', 'b', 'c']) ask(op)
-    await turn()
-    await sent[0]?.fail(none('bad data'))
-    await sent[1]?.fail(none('bad data'))
-    await sent[2]?.answer()
-    await sent[3]?.fail(none('bad data'))
-    await sent[4]?.answer()
-    expect(batches().slice(1)).toEqual([['a', 'b'], ['a'], ['b'], ['c']])
+  it('a failed batch is resent in halves if one operation may be the cause, and only that call rejects', async () => {
+    const { startCall, statements, results, sentBatches } = setUp()
+    for (const op of ['a', 'b', 'c']) startCall(op)
+    await flushPromises()
+
+    // Every statement that contains `b` fails.
+    await statements[0]?.fail(notAppliedError('bad data'))
+    await statements[1]?.fail(notAppliedError('bad data'))
+    await statements[2]?.succeed()
+    await statements[3]?.fail(notAppliedError('bad data'))
+    await statements[4]?.succeed()
+
+    expect(sentBatches().slice(1)).toEqual([['a', 'b'], ['a'], ['b'], ['c']])
     expect(results).toEqual(['a!', 'b: none bad data', 'c!'])
   })
 
-  it('operations that timed out or were aborted while they waited are not sent, and reject with outcome none', async () => {
-    const { ask, sent, results, batches, clock } = setUp()
-    const leaving = new AbortController()
-    ask('a', 30)
-    await turn()
-    ask('b', 20)
-    ask('c', 40, leaving.signal)
-    ask('d', 40)
-    leaving.abort()
+  it('a queued call that times out or is aborted is not sent, and rejects with the outcome "none"', async () => {
+    const { startCall, statements, results, sentBatches, clock } = setUp()
+    const controller = new AbortController()
+    startCall('a', 30)
+    await flushPromises()
+
+    // While `a` runs, `b` times out and `c` is aborted. `d` has 15 of its 40 ms left.
+    startCall('b', 20)
+    startCall('c', 40, controller.signal)
+    startCall('d', 40)
+    controller.abort()
     await clock.advance(25)
-    await sent[0]?.answer()
-    expect(batches()).toEqual([['a'], ['d']])
-    expect(sent.map(({ timeoutMs }) => timeoutMs)).toEqual([30, 15])
+    await statements[0]?.succeed()
+
+    expect(sentBatches()).toEqual([['a'], ['d']])
+    expect(statements.map(({ timeoutMs }) => timeoutMs)).toEqual([30, 15])
     expect(results.sort()).toEqual([
       'a!',
       'b: none not sent: the call timed out or was aborted while queued behind other calls; check whether the store is slow',
@@ -159,37 +186,43 @@ describe('a statement that fails', () => {
   })
 })
 
-describe('a slow statement', () => {
-  it('holds up the next one for a moment only, and four of them may run at once', async () => {
-    const { ask, sent, results, batches, clock } = setUp()
-    ask('a')
-    await turn()
+describe('slow statements', () => {
+  it('up to four slow statements give up their slot, so that they delay later calls only briefly', async () => {
+    const { startCall, statements, results, sentBatches, clock } = setUp()
+
+    // No statement finishes, and each counts as slow after 50 ms.
+    startCall('a')
+    await flushPromises()
     for (let i = 0; i < 8; i++) {
-      ask(`b${i}`)
-      await turn()
+      startCall(`b${i}`)
+      await flushPromises()
       await clock.advance(100)
     }
-    expect(batches()).toHaveLength(5) // four slow ones, and one more
+    expect(sentBatches()).toHaveLength(5) // four without a slot, and one in the only slot
     expect(results).toEqual([])
-    await sent[4]?.answer()
-    expect(batches()[5]).toEqual(['b4', 'b5', 'b6', 'b7'])
-    await sent[0]?.answer()
-    await sent[5]?.answer()
-    ask('c')
-    await turn()
-    ask('d')
-    await turn()
-    expect(batches().slice(6)).toEqual([['c']]) // the slow one that ended frees no second place
+
+    await statements[4]?.succeed()
+    expect(sentBatches()[5]).toEqual(['b4', 'b5', 'b6', 'b7'])
+
+    // The first statement has already given up its slot, so finishing must not free a second slot for `d`.
+    await statements[0]?.succeed()
+    await statements[5]?.succeed()
+    startCall('c')
+    await flushPromises()
+    startCall('d')
+    await flushPromises()
+    expect(sentBatches().slice(6)).toEqual([['c']])
   })
 })
 
-it('a send that throws at once rejects its operations, and later operations are still sent', async () => {
+it('if `send` throws synchronously, its calls reject, and later calls are still sent', async () => {
   const { batcher } = setUp({
     send(ops) {
-      if (ops.includes('a')) throw none('no connection')
+      if (ops.includes('a')) throw notAppliedError('no connection')
       return Promise.resolve([...ops])
     },
   })
+
   await expect(batcher.run('a', {})).rejects.toThrow('no connection')
   expect(await batcher.run('b', {})).toBe('b')
 })

@@ -3,12 +3,12 @@ import type { LeaseStore } from '../../../src/protocol/contract.js'
 
 export const HOUR_MS = 3_600_000
 
-export const makeAcquireRequest = (key: string, claim: string, more: object = {}) => ({
+export const makeAcquireRequest = (key: string, claim: string, overrides: object = {}) => ({
   key,
   claim,
   holder: `holder of ${claim}`,
   ttlMs: HOUR_MS,
-  ...more,
+  ...overrides,
 })
 
 export const makeGrant = (key: string, claim: string, token = 1) => ({
@@ -23,9 +23,9 @@ export async function acquireOrThrow(
   store: LeaseStore,
   key: string,
   claim: string,
-  more: object = {},
+  overrides: object = {},
 ): Promise<number> {
-  const answer = await store.acquire(makeAcquireRequest(key, claim, more))
+  const answer = await store.acquire(makeAcquireRequest(key, claim, overrides))
   if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
   return answer.token
 }

@@ -14,11 +14,11 @@ const ROUNDS = RESOURCES_MAX + 1
 
 const CALLERS = 8
 /** Longer than the test, so that neither expiry nor a timeout cleans up. */
-const TIMES = { ttlMs: 600_000, waitMs: 600_000, callTimeoutMs: 60_000 }
+const LONG_DURATIONS = { ttlMs: 600_000, waitMs: 600_000, callTimeoutMs: 60_000 }
 
 type Counts = Readonly<Record<string, number>>
 
-interface Subject {
+interface ResourceSubject {
   /** Called twice. Each store needs its own connections, as in a separate process. The workload closes the stores. */
   createStore(): LeaseStore | Promise<LeaseStore>
   /** Asks the server for the number of each resource. */
@@ -29,57 +29,62 @@ interface Subject {
 
 /** Runs the workload on two clients, and checks the counts before the clients close. */
 export async function expectBoundedResources({
-  createStore: open,
-  countResources: count,
+  createStore,
+  countResources,
   bounds = {},
-}: Subject): Promise<void> {
-  const onWaiting = new Map<string, () => void>()
-  const store = await open()
-  const holder = createLeases({ store: await open(), ...TIMES, onEvent() {} })
+}: ResourceSubject): Promise<void> {
+  const onWaitingByKey = new Map<string, () => void>()
+  const store = await createStore()
+  const holder = createLeases({ store: await createStore(), ...LONG_DURATIONS, onEvent() {} })
   const waiter = createLeases({
     store,
-    ...TIMES,
+    ...LONG_DURATIONS,
     onEvent(event) {
-      if (event.type === 'waiting') onWaiting.get(event.key)?.()
+      if (event.type === 'waiting') onWaitingByKey.get(event.key)?.()
     },
   })
 
-  /** Waits for a held key, and calls `end` during the wait. */
-  async function wait(key: string, end: (controller: AbortController) => unknown): Promise<void> {
+  /** Waits for a held key, and calls `endWait` during the wait. */
+  async function waitForKey(key: string, endWait: (controller: AbortController) => unknown): Promise<void> {
     const controller = new AbortController()
-    const started = new Promise<void>((resolve) => onWaiting.set(key, resolve))
+    const started = new Promise<void>((resolve) => onWaitingByKey.set(key, resolve))
     // The round trip of `inspect` gives the watch time to reach the server.
-    const ended = started.then(() => store.inspect(key)).then(() => end(controller))
+    const ended = started.then(() => store.inspect(key)).then(() => endWait(controller))
     await Promise.all([waiter.hold(key, { signal: controller.signal }, () => {}), ended])
   }
 
   try {
-    await times(ROUNDS, async (n) => {
-      const lease = await holder.acquire(`contended:${n}`)
-      const cancelled = wait(lease.key, (controller) => controller.abort(new Error('cancelled')))
+    // Waits that are cancelled, and waits that get the key.
+    await repeatConcurrently(ROUNDS, async (round) => {
+      const lease = await holder.acquire(`contended:${round}`)
+      const cancelled = waitForKey(lease.key, (controller) => controller.abort(new Error('cancelled')))
       await expect(cancelled).rejects.toThrow('cancelled')
-      await wait(lease.key, () => lease.release())
+      await waitForKey(lease.key, () => lease.release())
     })
-    await times(ROUNDS, async () => {
+
+    // Listings that the caller abandons after the first entry.
+    await repeatConcurrently(ROUNDS, async () => {
       for await (const _ of store.list({ free: true })) break
     })
+
     // The record of a schedule lasts for years, which makes etcd remember ended claims for hours.
     await new Promise<void>((resolve) => holder.schedule('report', 1_000, () => resolve()))
-    await times(KEYS, (n) => holder.hold(`order:${n}`, () => {}))
+    await repeatConcurrently(KEYS, (order) => holder.hold(`order:${order}`, () => {}))
+
     // Stores clean up in the background. NaN counts as exceeded, so that a counter which was not found fails the test.
-    const exceeded = async () =>
-      Object.entries(await count()).filter(([name, n]) => !(n <= (bounds[name] ?? RESOURCES_MAX)))
-    await expect.poll(exceeded, { interval: 250 }).toEqual([])
+    const findExceededBounds = async () =>
+      Object.entries(await countResources()).filter(([name, count]) => !(count <= (bounds[name] ?? RESOURCES_MAX)))
+    await expect.poll(findExceededBounds, { interval: 250 }).toEqual([])
   } finally {
     await Promise.all([holder.close(), waiter.close()])
   }
 }
 
 /** Calls `work` with each number below `count`, for `CALLERS` numbers at a time. */
-async function times(count: number, work: (n: number) => Promise<unknown>): Promise<void> {
+async function repeatConcurrently(count: number, work: (index: number) => Promise<unknown>): Promise<void> {
   let next = 0
-  const caller = async () => {
+  const runCaller = async () => {
     while (next < count) await work(next++)
   }
-  await Promise.all(Array.from({ length: CALLERS }, caller))
+  await Promise.all(Array.from({ length: CALLERS }, runCaller))
 }

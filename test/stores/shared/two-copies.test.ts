@@ -1,5 +1,5 @@
-// Two copies of the package in one process, as under Jest or in a bundle: the client is of the sources, and each store is
-// of the CommonJS build.
+// A process can contain two copies of Holdfast, as under Jest or in a bundle, and they must work together. Here one
+// copy is imported from src, and the other, which provides the stores, from the CommonJS build.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { tmpdir } from 'node:os'
@@ -21,72 +21,81 @@ import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
 import { mountServiceAccount } from '../kubernetes/harness.js'
 
-const other = (folder: string) => createRequire(import.meta.url)(`../../../dist/commonjs/${folder}/index.js`)
+const requireCommonJs = (folder: string) => createRequire(import.meta.url)(`../../../dist/commonjs/${folder}/index.js`)
 
-function closing<T>(thing: T, close: (thing: T) => unknown): T {
-  onTestFinished(async () => void (await close(thing)))
-  return thing
+function closeAfterTest<T>(resource: T, close: (resource: T) => unknown): T {
+  onTestFinished(async () => void (await close(resource)))
+  return resource
 }
-const started = async <T extends { stop(): unknown }>(starting: Promise<T>) =>
-  closing(await starting, (it) => it.stop())
 
-/** Each returns the arguments of its store. */
+const stopAfterTest = async <T extends { stop(): unknown }>(starting: Promise<T>) =>
+  closeAfterTest(await starting, (server) => server.stop())
+
+/** Each function starts what its store needs, and returns the arguments for creating that store. */
 const STORES: Record<string, () => Promise<unknown[]>> = {
   memory: async () => [],
-  quorum: async () => [[memoryStore(), other('stores/memory').memoryStore(), memoryStore()]],
+  quorum: async () => [[memoryStore(), requireCommonJs('stores/memory').memoryStore(), memoryStore()]],
   async sqlite() {
-    const folder = closing(mkdtempSync(join(tmpdir(), 'holdfast-copies-')), (it) => rmSync(it, { recursive: true }))
+    const folder = closeAfterTest(mkdtempSync(join(tmpdir(), 'holdfast-copies-')), (path) =>
+      rmSync(path, { recursive: true }),
+    )
     return [{ path: join(folder, 'leases.db'), Database }]
   },
   async redis() {
-    const { port } = await started(RedisServer.start())
-    return [closing(new Redis(port, '127.0.0.1'), (it) => it.disconnect())]
+    const { port } = await stopAfterTest(RedisServer.start())
+    return [closeAfterTest(new Redis(port, '127.0.0.1'), (redis) => redis.disconnect())]
   },
   async postgres() {
-    const { url } = await started(PostgresServer.start())
-    return [closing(new pg.Pool({ connectionString: url }), (it) => it.end())]
+    const { url } = await stopAfterTest(PostgresServer.start())
+    return [closeAfterTest(new pg.Pool({ connectionString: url }), (pool) => pool.end())]
   },
-  mysql: async () => [closing((await started(MysqlServer.start())).pool(), (it) => it.end())],
-  etcd: async () => [{ endpoints: [(await started(EtcdServer.start())).url] }],
+  mysql: async () => [closeAfterTest((await stopAfterTest(MysqlServer.start())).pool(), (pool) => pool.end())],
+  etcd: async () => [{ endpoints: [(await stopAfterTest(EtcdServer.start())).url] }],
   async nats() {
-    const { url } = await started(NatsServer.start())
-    return [await new Kvm(closing(await connect({ servers: url }), (it) => it.close())).create('leases')]
+    const { url } = await stopAfterTest(NatsServer.start())
+    const connection = closeAfterTest(await connect({ servers: url }), (nats) => nats.close())
+    return [await new Kvm(connection).create('leases')]
   },
   async kubernetes() {
-    const server = await started(KubernetesServer.start())
+    const server = await stopAfterTest(KubernetesServer.start())
     const namespace = await server.namespace()
-    return [closing(mountServiceAccount(server, namespace), (it) => it.remove()).api, { namespace: namespace.name }]
+    const { api } = closeAfterTest(mountServiceAccount(server, namespace), (account) => account.remove())
+    return [api, { namespace: namespace.name }]
   },
 }
 
 it.each(Object.entries(STORES))(
-  'clients of both copies exclude each other on the %s store of one',
-  async (name, open) => {
-    const store = other(`stores/${name}`)[`${name}Store`](...(await open()))
-    const ours = closing(holdfast.createLeases({ store }), (it) => it.close())
-    const theirs: holdfast.Leases = other('.').createLeases({ store, closeStore: false })
-    closing(theirs, (it) => it.close())
+  'clients from two copies of Holdfast exclude each other on one %s store',
+  async (name, prepareArguments) => {
+    const store = requireCommonJs(`stores/${name}`)[`${name}Store`](...(await prepareArguments()))
+    const sourceClient = closeAfterTest(holdfast.createLeases({ store }), (leases) => leases.close())
+    const commonJsClient: holdfast.Leases = requireCommonJs('.').createLeases({ store, closeStore: false })
+    closeAfterTest(commonJsClient, (leases) => leases.close())
 
-    const first = await ours.acquire('report', { waitMs: 60_000 })
-    await expect(theirs.acquire('report', { waitMs: 0 })).rejects.toBeInstanceOf(holdfast.LeaseHeldError)
-    const waiting = theirs.acquire('report', { waitMs: 60_000 })
-    await first.release()
-    const second = await waiting
-    expect(second.token).toBeGreaterThan(first.token)
-    await expect(ours.acquire('report', { waitMs: 0 })).rejects.toBeInstanceOf(other('.').LeaseHeldError)
-    await second.release()
+    const firstLease = await sourceClient.acquire('report', { waitMs: 60_000 })
+    await expect(commonJsClient.acquire('report', { waitMs: 0 })).rejects.toBeInstanceOf(holdfast.LeaseHeldError)
+
+    const waiting = commonJsClient.acquire('report', { waitMs: 60_000 })
+    await firstLease.release()
+    const secondLease = await waiting
+    expect(secondLease.token).toBeGreaterThan(firstLease.token)
+    await expect(sourceClient.acquire('report', { waitMs: 0 })).rejects.toBeInstanceOf(
+      requireCommonJs('.').LeaseHeldError,
+    )
+    await secondLease.release()
   },
 )
 
-it('the errors of one copy are instances of the classes of the other, and of no other class', async () => {
-  expect(other('.').StoreError).not.toBe(holdfast.StoreError)
-  const stale = new (other('.').StaleTokenError)('prices', 1)
-  expect(stale).toBeInstanceOf(holdfast.StaleTokenError)
-  expect(stale).toBeInstanceOf(holdfast.HoldfastError)
-  expect(stale).not.toBeInstanceOf(holdfast.StoreError)
+it('an error from one copy of Holdfast is an instance of the matching classes of the other copy only', async () => {
+  expect(requireCommonJs('.').StoreError).not.toBe(holdfast.StoreError)
 
-  const records = other('stores/memory').memoryRecords()
+  const staleTokenError = new (requireCommonJs('.').StaleTokenError)('prices', 1)
+  expect(staleTokenError).toBeInstanceOf(holdfast.StaleTokenError)
+  expect(staleTokenError).toBeInstanceOf(holdfast.HoldfastError)
+  expect(staleTokenError).not.toBeInstanceOf(holdfast.StoreError)
+
+  const records = requireCommonJs('stores/memory').memoryRecords()
   await idempotency.once(records, { key: 'order', fingerprint: 'a' }, () => 1)
-  const reused = other('idempotency').once(records, { key: 'order', fingerprint: 'b' }, () => 2)
+  const reused = requireCommonJs('idempotency').once(records, { key: 'order', fingerprint: 'b' }, () => 2)
   await expect(reused).rejects.toBeInstanceOf(idempotency.KeyReusedError)
 })

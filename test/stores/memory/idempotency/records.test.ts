@@ -1,4 +1,4 @@
-// Records in memory under all cases, in virtual time.
+// Runs the shared tests of idempotency records on `memoryRecords`, in virtual time.
 import { expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { memoryRecords } from '../../../../src/stores/memory/index.js'
@@ -11,10 +11,12 @@ defineRecordTests('memory', () => {
   return { records, other: records, unitMs: 80, passMs: (ms) => clock.advance(ms), close: () => records.close() }
 })
 
-it('closed records refuse a run, and say that it was not applied', async () => {
+it('once on closed records rejects with the outcome "none", and does not run its function', async () => {
   const records = memoryRecords()
   await records.close()
+
   const run = once(records, { key: 'k', fingerprint: 'f' }, () => expect.unreachable())
+
   await expect(run).rejects.toMatchObject({
     message: expect.stringContaining('these records are closed'),
     outcome: 'none',

@@ -1,4 +1,5 @@
-// The conformance suite on the memory store, in virtual time, without the cases that need a second handle.
+// Runs the conformance suite on the memory store, in virtual time. It leaves out the cases that need `open`, which
+// gives a second store on the same data.
 import { describe, it } from 'vitest'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
 import { runConformance, VirtualClock } from '../../../../src/testing/index.js'
@@ -14,6 +15,6 @@ for (const localHandover of [false, true])
       const store = memoryStore({ clock, localHandover })
       return { store, passMs: (ms) => clock.advance(ms), prune: () => store.prune({ olderThanMs: 0 }) }
     },
-    cases: extendedConformance.filter((one) => !one.needs?.includes('open')),
+    cases: extendedConformance.filter((testCase) => !testCase.needs?.includes('open')),
     complete: true,
   })

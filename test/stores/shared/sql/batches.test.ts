@@ -1,4 +1,5 @@
-// The retries of an operation whose row is locked.
+// An operation whose row is locked is retried, but not until its timeout: a response that came too late would leave the
+// outcome unknown. The last quarter of the timeout is reserved, but at least 100 ms and at most 1 s.
 import { expect, it } from 'vitest'
 import { runUnbatched } from '../../../../src/stores/shared/sql/batches.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
@@ -7,11 +8,14 @@ it.each([
   [300, 100],
   [2_000, 500],
   [10_000, 1_000],
-])('a call of %i ms stops retrying a locked row %i ms before its timeout', async (timeoutMs, reservedMs) => {
+])('a call with a timeout of %i ms stops retrying a locked row %i ms early', async (timeoutMs, reservedMs) => {
   const clock = new VirtualClock()
-  const endMs = clock.monoMs() + timeoutMs
-  const locks = { clock, seeLocks: 'pg_locks', isLocked: () => true }
-  const refused = runUnbatched(locks, 'a release', { timeoutMs }, () => clock.advance(10))
-  await expect(refused).rejects.toMatchObject({ outcome: 'none' })
-  expect(endMs - clock.monoMs()).toSatisfy((leftMs: number) => Math.abs(leftMs - reservedMs) <= 10)
+  const deadlineMs = clock.monoMs() + timeoutMs
+  const attemptMs = 10
+  const alwaysLocked = { clock, seeLocks: 'pg_locks', isLocked: () => true }
+
+  const release = runUnbatched(alwaysLocked, 'a release', { timeoutMs }, () => clock.advance(attemptMs))
+
+  await expect(release).rejects.toMatchObject({ outcome: 'none' })
+  expect(deadlineMs - clock.monoMs()).toSatisfy((leftMs: number) => Math.abs(leftMs - reservedMs) <= attemptMs)
 })

@@ -1,4 +1,5 @@
-// Checks the columns that late-table.ts has for a callback that borrows a connection.
+// Some callbacks, such as that of `fence.transaction`, borrow a connection from Holdfast. These tests use it too late,
+// or end its transaction early, and compare the result with `CALLBACK_OUTCOMES` in late-table.ts.
 import { promisify } from 'node:util'
 import { expect, it, type MockInstance, onTestFinished, vi } from 'vitest'
 import * as warnings from '../../../../src/core/warnings.js'
@@ -7,18 +8,20 @@ import { insertNoteSql, uniqueName } from './lock-waits.js'
 
 export const BRANCH_FAILURE = new Error('another branch has failed')
 
-type Later = () => unknown
+type DeferredStatement = () => unknown
 
-/** The ways in which a driver sends a statement. */
-interface Forms {
+/** One interface to the ways in which the drivers send a statement. */
+interface Connection {
   send(sql: string): unknown
   withCallback?(sql: string): Promise<unknown>
   /** Builds a statement, and returns the function that runs it. */
-  prepare(sql: string): Later | Promise<Later>
+  prepare(sql: string): DeferredStatement | Promise<DeferredStatement>
 }
 
-function formsOf(borrowed: unknown): Forms {
+function wrapConnection(borrowed: unknown): Connection {
   const tx = Object(borrowed)
+
+  // postgres.js
   if ('unsafe' in tx) {
     return {
       send: (sql) => tx.unsafe(sql),
@@ -28,6 +31,8 @@ function formsOf(borrowed: unknown): Forms {
       },
     }
   }
+
+  // SQLite
   if ('exec' in tx) {
     return {
       send: (sql) => tx.exec(sql),
@@ -37,9 +42,11 @@ function formsOf(borrowed: unknown): Forms {
       },
     }
   }
+
+  // pg or mysql2
   function send(sql: string): Promise<unknown> {
     const sent: Promise<unknown> = tx.query(sql)
-    sent.catch(() => {}) // nothing awaits a promise in a returned array
+    sent.catch(() => {}) // Avoids an unhandled rejection, because nothing awaits a promise in a returned array.
     return sent
   }
   const isMysql = 'execute' in tx
@@ -58,70 +65,87 @@ function formsOf(borrowed: unknown): Forms {
 const andThen = <T>(value: T | Promise<T>, next: (value: T) => unknown): unknown =>
   value instanceof Promise ? value.then(next) : next(value)
 
-const inOrder = (tx: Forms, [first, ...rest]: readonly string[]): unknown =>
-  first && andThen(tx.send(first), () => inOrder(tx, rest))
+const sendInOrder = (tx: Connection, [first, ...rest]: readonly string[]): unknown =>
+  first && andThen(tx.send(first), () => sendInOrder(tx, rest))
 
-function fail(): never {
+function failCallback(): never {
   throw BRANCH_FAILURE
 }
 
-/** `first` and `second` insert a row each. Settles as the caller sees it. */
-type Scenario = (run: (work: (tx: Forms) => unknown) => Promise<unknown>, first: string, second: string) => unknown
+/** `runCallback` runs `work` in a transaction. The scenario settles as the caller would see it. */
+type Scenario = (
+  runCallback: (work: (tx: Connection) => unknown) => Promise<unknown>,
+  firstInsert: string,
+  secondInsert: string,
+) => unknown
 
-const after =
-  (end: 'commit' | 'rollback', build: (tx: Forms, sql: string) => Later | Promise<Later>): Scenario =>
-  async (run, sql) => {
-    let late: Later | undefined
-    const keep = (built: Later): void => {
-      late = built
-      if (end === 'rollback') fail()
+/** Builds a statement inside the callback, and runs it after the transaction has ended. */
+const runAfter =
+  (
+    end: 'commit' | 'rollback',
+    build: (tx: Connection, sql: string) => DeferredStatement | Promise<DeferredStatement>,
+  ): Scenario =>
+  async (runCallback, sql) => {
+    let lateStatement: DeferredStatement | undefined
+    const saveAndEnd = (statement: DeferredStatement): void => {
+      lateStatement = statement
+      if (end === 'rollback') failCallback()
     }
-    const outcome = await run((tx) => andThen(build(tx, sql), keep)).catch((error: unknown) => error)
+
+    const outcome = await runCallback((tx) => andThen(build(tx, sql), saveAndEnd)).catch((error: unknown) => error)
     expect.soft(outcome).toBe(end === 'rollback' ? BRANCH_FAILURE : undefined)
-    return late?.()
+
+    return lateStatement?.()
   }
 
-const between =
+const sendBetweenTwoWrites =
   (...statements: string[]): Scenario =>
-  (run, first, second) =>
-    run((tx) => inOrder(tx, [first, ...statements, second]))
+  (runCallback, firstInsert, secondInsert) =>
+    runCallback((tx) => sendInOrder(tx, [firstInsert, ...statements, secondInsert]))
 
 const SCENARIOS: Record<CallbackScenario, Scenario> = {
-  'a statement after the rollback': after('rollback', (tx, sql) => () => tx.send(sql)),
-  'a statement after the commit': after('commit', (tx, sql) => () => tx.send(sql)),
-  'a late statement with a callback': after('rollback', (tx, sql) => () => tx.withCallback?.(sql)),
-  'a prepared statement after the rollback': after('rollback', (tx, sql) => tx.prepare(sql)),
-  'a prepared statement after the commit': after('commit', (tx, sql) => tx.prepare(sql)),
-  'an inner commit between two writes': between('commit'),
-  'an uppercase COMMIT between two writes': between('COMMIT'),
-  'a commit and a begin between two writes': between('commit', 'begin'),
-  'a failure after an inner transaction': (run, sql) =>
-    run((tx) => andThen(inOrder(tx, ['begin', sql, 'commit']), fail)),
-  'a returned array of two writes': (run, first, second) => run((tx) => [tx.send(first), tx.send(second)]),
-  'a returned array with a failing statement': (run, sql) => run((tx) => [tx.send(sql), tx.send(sql)]),
+  'a statement after the rollback': runAfter('rollback', (tx, sql) => () => tx.send(sql)),
+  'a statement after the commit': runAfter('commit', (tx, sql) => () => tx.send(sql)),
+  'a late statement with a callback': runAfter('rollback', (tx, sql) => () => tx.withCallback?.(sql)),
+  'a prepared statement after the rollback': runAfter('rollback', (tx, sql) => tx.prepare(sql)),
+  'a prepared statement after the commit': runAfter('commit', (tx, sql) => tx.prepare(sql)),
+  'an inner commit between two writes': sendBetweenTwoWrites('commit'),
+  'an uppercase COMMIT between two writes': sendBetweenTwoWrites('COMMIT'),
+  'a commit and a begin between two writes': sendBetweenTwoWrites('commit', 'begin'),
+  'a failure after an inner transaction': (runCallback, sql) =>
+    runCallback((tx) => andThen(sendInOrder(tx, ['begin', sql, 'commit']), failCallback)),
+  'a returned array of two writes': (runCallback, firstInsert, secondInsert) =>
+    runCallback((tx) => [tx.send(firstInsert), tx.send(secondInsert)]),
+  // The second insert fails with a duplicate key.
+  'a returned array with a failing statement': (runCallback, sql) => runCallback((tx) => [tx.send(sql), tx.send(sql)]),
 }
 
-/** Adds a test for each cell of the row `name`. `borrow` runs its argument as that row's callback. */
+/** Adds a test for each scenario in `CALLBACK_OUTCOMES[name]`. `borrow` runs its argument as that callback. */
 export function defineCallbackTests(
   name: string,
   borrow: (work: (tx: unknown) => unknown) => unknown,
-  has: (id: string) => Promise<boolean>,
+  hasNote: (id: string) => Promise<boolean>,
 ): void {
-  for (const [column, cell] of Object.entries(CALLBACK_OUTCOMES[name] ?? {})) {
-    it(`${name}, ${column}: ${cell}`, async () => {
-      const [first, second, warn] = [uniqueName(), uniqueName(), spyOnWarnings()]
-      const run = async (work: (tx: Forms) => unknown) => borrow((tx) => work(formsOf(tx)))
+  for (const [scenario, expectedOutcome] of Object.entries(CALLBACK_OUTCOMES[name] ?? {})) {
+    it(`${name}, ${scenario}: ${expectedOutcome}`, async () => {
+      const firstId = uniqueName()
+      const secondId = uniqueName()
+      const warn = spyOnWarnings()
+      const runCallback = async (work: (tx: Connection) => unknown) => borrow((tx) => work(wrapConnection(tx)))
+
       const [{ status }] = await Promise.allSettled([
-        SCENARIOS[column as CallbackScenario](run, insertNoteSql(first), insertNoteSql(second)),
+        SCENARIOS[scenario as CallbackScenario](runCallback, insertNoteSql(firstId), insertNoteSql(secondId)),
       ])
-      const stored = Number(await has(first)) + Number(await has(second))
-      const warns = warn.mock.calls.some(([, { code }]) => code === 'HOLDFAST_UNGUARDED_TRANSACTION')
-      expect(`${status === 'rejected' ? 'rejects' : 'resolves'}, stores ${stored}${warns ? ', warns' : ''}`).toBe(cell)
+
+      const settlement = status === 'rejected' ? 'rejects' : 'resolves'
+      const storedRows = Number(await hasNote(firstId)) + Number(await hasNote(secondId))
+      const hasWarned = warn.mock.calls.some(([, { code }]) => code === 'HOLDFAST_UNGUARDED_TRANSACTION')
+      expect(`${settlement}, stores ${storedRows}${hasWarned ? ', warns' : ''}`).toBe(expectedOutcome)
     })
   }
 }
 
-/** Records each warning, also a repeat that the library would only count. */
+/** Records every warning, including repeats that the library would only count. */
 export function spyOnWarnings(): MockInstance<typeof warnings.warn> {
   const spy = vi.spyOn(warnings, 'warn').mockImplementation(() => {})
   onTestFinished(() => spy.mockRestore())

@@ -1,4 +1,6 @@
-// Checks each cell of the table "Writes after a rollback" in docs/guides/orms.md, for Postgres or MySQL.
+// A write that runs after its transaction was rolled back can commit without the fence. The table "Writes after a
+// rollback" in docs/guides/orms.md says what each library does with such a late write. These tests check every cell of
+// that table, on Postgres or MySQL.
 import { CompiledQuery, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { LockWaitMonitor } from '../../../../src/fence/wait-monitor.js'
@@ -50,24 +52,20 @@ export interface LateStatementSubject extends SqlConnector {
   readonly journal?: Record<string, () => FencedRunner>
 }
 
-/** Runs `write` immediately, although the statements of some ORMs wait for their `then`. */
-const send = (write: Write, id: string) => Promise.resolve(write(id))
+/** Starts `write` immediately. Some ORMs send a statement only when its `then` is called. */
+const startWrite = (write: Write, id: string) => Promise.resolve(write(id))
 
 /** One call that Prisma sends as a SELECT and an INSERT. */
-const upsert = (tx: unknown, id: string): Promise<unknown> =>
+const prismaUpsert = (tx: unknown, id: string): Promise<unknown> =>
   Promise.resolve(Object(tx).notes.upsert({ where: { id: 'none' }, create: { id }, update: {} }))
 
 export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: LateStatementSubject): void {
   const { fence } = subject
-  const {
-    hasNote: has,
-    lockTable,
-    beginHeavyTransaction: heavyRival,
-    waitForRowLockWait: statementWaits,
-  } = createLockWaitHelpers(engine, subject)
+  const { hasNote, lockTable, beginHeavyTransaction, waitForRowLockWait } = createLockWaitHelpers(engine, subject)
 
-  const orm =
-    (name: OrmName, isUnguarded = false) =>
+  /** The ORM opens the transaction, and calls `fence.admit` in it. */
+  const ormRunner =
+    (name: OrmName, { isUnguarded = false } = {}) =>
     async (): Promise<FencedRunner> => {
       const { transaction, close } = await (await loadOrms())[name]({ ...subject.ormOptions(), isUnguarded })
       return {
@@ -77,16 +75,12 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
       }
     }
 
-  const ambient = (name: keyof AmbientLibraries) => async (): Promise<FencedRunner> => {
+  /** The library opens an ambient transaction, which writes join without being given a `tx`. */
+  const ambientRunner = (name: keyof AmbientLibraries) => async (): Promise<FencedRunner> => {
     const libraries = await loadAmbientLibraries()
-    const noRecipes = new Proxy({}, { get: () => () => undefined }) as never
-    const {
-      transactional,
-      tx,
-      query,
-      write = query,
-      close,
-    } = await libraries[name](subject.ormOptions().url, noRecipes)
+    const noCacheAdapters = new Proxy({}, { get: () => () => undefined }) as never
+    const library = await libraries[name](subject.ormOptions().url, noCacheAdapters)
+    const { transactional, tx, query, write = query, close } = library
     return {
       runFenced: (grant, work) =>
         transactional(() => fence.admit(tx() as never, grant).then(() => work((id) => write(insertNoteSql(id)), tx()))),
@@ -94,17 +88,18 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     }
   }
 
-  const inFence = (writeOn: (tx: never) => Write) => (): FencedRunner => ({
-    runFenced: (grant, work) => fence.transaction(subject.pool() as never, grant, (tx) => work(writeOn(tx), tx)),
+  const fenceTransactionRunner = (createWrite: (tx: never) => Write) => (): FencedRunner => ({
+    runFenced: (grant, work) => fence.transaction(subject.pool() as never, grant, (tx) => work(createWrite(tx), tx)),
   })
 
   /** Loads the ORMs first. Inside the transaction, a slow import would exceed the fence's limit for idle time. */
-  const drizzleInFence = async (): Promise<FencedRunner> => {
+  const drizzleInFenceRunner = async (): Promise<FencedRunner> => {
     const { drizzleOn } = await loadOrms()
-    return inFence((tx) => drizzleOn(engine, tx).write)()
+    return fenceTransactionRunner((tx) => drizzleOn(engine, tx).write)()
   }
 
-  const driver = (): FencedRunner => ({
+  /** The application sends BEGIN and COMMIT itself, through pg or mysql2. */
+  const plainDriverRunner = (): FencedRunner => ({
     async runFenced(grant, work) {
       const tx = await subject.connect()
       await tx.query('begin')
@@ -119,8 +114,8 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     },
   })
 
-  /** The Kysely of the root package, which is older than that of test/clients/orms. */
-  const olderKysely = (): FencedRunner => ({
+  /** Uses the Kysely of the root package, which is older than that of test/clients/orms. */
+  const olderKyselyRunner = (): FencedRunner => ({
     runFenced(grant, work) {
       const pool = Object(subject.pool())
       const dialect = engine === 'mysql' ? new MysqlDialect({ pool: pool.pool }) : new PostgresDialect({ pool })
@@ -131,223 +126,271 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     },
   })
 
-  const onNewerKysely = { Kysely: orm('Kysely'), MikroORM: orm('MikroORM'), "MikroORM's orm.em": ambient('MikroORM') }
+  const newerKyselyRunners = {
+    Kysely: ormRunner('Kysely'),
+    MikroORM: ormRunner('MikroORM'),
+    "MikroORM's orm.em": ambientRunner('MikroORM'),
+  }
 
-  // The ambient libraries come last, because they patch the classes of their ORMs.
-  const rows: Record<string, Record<string, () => FencedRunner | Promise<FencedRunner>>> = {
+  // The runners for each row of the guide's table. The ambient libraries come last, because they patch the classes of
+  // their ORMs.
+  const runnersByRow: Record<string, Record<string, () => FencedRunner | Promise<FencedRunner>>> = {
     'fence.transaction, also with drizzle({ client })': {
-      [`fence.transaction on ${engine === 'mysql' ? 'mysql2' : 'pg'}`]: inFence(
+      [`fence.transaction on ${engine === 'mysql' ? 'mysql2' : 'pg'}`]: fenceTransactionRunner(
         (tx) => (id) => Object(tx).query(insertNoteSql(id)),
       ),
-      'drizzle(tx) in fence.transaction': drizzleInFence,
+      'drizzle(tx) in fence.transaction': drizzleInFenceRunner,
       ...subject.postgresJs?.transaction,
       ...subject.journal,
     },
-    'pg, mysql2': { 'the driver with admit': driver },
-    'Prisma 8': engine === 'postgres' ? { 'Prisma 8': orm('Prisma 8') } : {},
-    'Prisma 6 and 7 with guardPrisma': { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
+    'pg, mysql2': { 'the driver with admit': plainDriverRunner },
+    'Prisma 8': engine === 'postgres' ? { 'Prisma 8': ormRunner('Prisma 8') } : {},
+    'Prisma 6 and 7 with guardPrisma': { 'Prisma 6': ormRunner('Prisma'), 'Prisma 7': ormRunner('Prisma 7') },
     'Prisma 6 and 7 without guardPrisma': {
-      'unguarded Prisma 6': orm('Prisma', true),
-      'unguarded Prisma 7': orm('Prisma 7', true),
+      'unguarded Prisma 6': ormRunner('Prisma', { isUnguarded: true }),
+      'unguarded Prisma 7': ormRunner('Prisma 7', { isUnguarded: true }),
     },
     'postgres.js, also with Drizzle':
       engine === 'postgres'
-        ? { ...subject.postgresJs?.admit, 'Drizzle on postgres.js 4': orm('Drizzle on postgres.js 4') }
+        ? { ...subject.postgresJs?.admit, 'Drizzle on postgres.js 4': ormRunner('Drizzle on postgres.js 4') }
         : {},
-    'Drizzle on pg or mysql2': { Drizzle: orm('Drizzle'), 'Drizzle 1': orm('Drizzle 1') },
-    TypeORM: { TypeORM: orm('TypeORM') },
-    'Sequelize, Knex': { Sequelize: orm('Sequelize'), Knex: orm('Knex') },
-    'Kysely, MikroORM': { 'Kysely 0.28': olderKysely, ...onNewerKysely },
+    'Drizzle on pg or mysql2': { Drizzle: ormRunner('Drizzle'), 'Drizzle 1': ormRunner('Drizzle 1') },
+    TypeORM: { TypeORM: ormRunner('TypeORM') },
+    'Sequelize, Knex': { Sequelize: ormRunner('Sequelize'), Knex: ormRunner('Knex') },
+    'Kysely, MikroORM': { 'Kysely 0.28': olderKyselyRunner, ...newerKyselyRunners },
     "typeorm-transactional, nestjs-cls, Sequelize's CLS": {
-      'typeorm-transactional': ambient('typeorm-transactional'),
-      'nestjs-cls with TypeORM': ambient('nestjs-cls'),
-      'nestjs-cls with Prisma': ambient('nestjs-cls with Prisma'),
-      'nestjs-cls with Drizzle': ambient('nestjs-cls with Drizzle'),
-      "Sequelize's CLS": ambient('Sequelize'),
+      'typeorm-transactional': ambientRunner('typeorm-transactional'),
+      'nestjs-cls with TypeORM': ambientRunner('nestjs-cls'),
+      'nestjs-cls with Prisma': ambientRunner('nestjs-cls with Prisma'),
+      'nestjs-cls with Drizzle': ambientRunner('nestjs-cls with Drizzle'),
+      "Sequelize's CLS": ambientRunner('Sequelize'),
     },
   }
 
-  /** One branch fails while the first statement of `branch` runs, so ROLLBACK comes before its second statement. */
-  async function during(entrance: FencedRunner, branch: (write: Write, tx: unknown, id: string) => Promise<unknown>) {
-    const [id, whileBlocked] = [uniqueName(), await lockTable('notes')]
-    let late = Promise.resolve<unknown>(undefined)
+  /**
+   * A table lock blocks the first statement of `branch`, and meanwhile a parallel branch fails. The ROLLBACK therefore
+   * comes before the second statement of `branch`, which writes the row `id`.
+   */
+  async function writeDuringRollback(
+    runner: FencedRunner,
+    branch: (write: Write, tx: unknown, id: string) => Promise<unknown>,
+  ): Promise<LateWriteOutcome> {
+    const id = uniqueName()
+    const interruptAndUnlock = await lockTable('notes')
+    let lateWrite = Promise.resolve<unknown>(undefined)
     let unlocked = Promise.resolve()
-    const running = entrance.runFenced(makeUniqueGrant(), (write, tx) => {
-      late = branch(write, tx, id)
-      const failing = new Promise((_, reject) => {
-        unlocked = whileBlocked(() => reject(BRANCH_FAILURE))
+
+    const transaction = runner.runFenced(makeUniqueGrant(), (write, tx) => {
+      lateWrite = branch(write, tx, id)
+      const failingBranch = new Promise((_, reject) => {
+        unlocked = interruptAndUnlock(() => reject(BRANCH_FAILURE))
       })
-      return Promise.all([late, failing])
+      return Promise.all([lateWrite, failingBranch])
     })
-    await expect(running).rejects.toBe(BRANCH_FAILURE)
+    await expect(transaction).rejects.toBe(BRANCH_FAILURE)
     await unlocked
-    return observeLateWrite(late, () => has(id))
+
+    return observeLateWrite(lateWrite, () => hasNote(id))
   }
 
-  const twoWrites = (write: Write, _: unknown, id: string) => send(write, uniqueName()).then(() => write(id))
+  const twoWrites = (write: Write, _: unknown, id: string) => startWrite(write, uniqueName()).then(() => write(id))
 
   /** One branch fails, and the other writes once the transaction's call has rejected. */
-  async function afterwards(entrance: FencedRunner): Promise<LateWriteOutcome> {
+  async function writeAfterRollback(runner: FencedRunner): Promise<LateWriteOutcome> {
     const id = uniqueName()
-    let late = Promise.resolve<unknown>(undefined)
-    const running: Promise<unknown> = entrance.runFenced(makeUniqueGrant(), (write) => {
-      late = running.catch(() => write(id))
-      return Promise.all([late, Promise.reject(BRANCH_FAILURE)])
+    let lateWrite = Promise.resolve<unknown>(undefined)
+
+    const transaction: Promise<unknown> = runner.runFenced(makeUniqueGrant(), (write) => {
+      lateWrite = transaction.catch(() => write(id))
+      return Promise.all([lateWrite, Promise.reject(BRANCH_FAILURE)])
     })
-    await expect(running).rejects.toBe(BRANCH_FAILURE)
-    return observeLateWrite(late, () => has(id))
+    await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+
+    return observeLateWrite(lateWrite, () => hasNote(id))
   }
 
   /** One branch fails some microtasks after the other has begun a write. Tries each delay until that write commits. */
-  async function justBefore(entrance: FencedRunner): Promise<LateWriteOutcome> {
+  async function writeJustBeforeRollback(runner: FencedRunner): Promise<LateWriteOutcome> {
     for (let microtasks = 0; microtasks < 300; microtasks++) {
       const id = uniqueName()
-      let late = Promise.resolve<unknown>(undefined)
-      const running = entrance.runFenced(makeUniqueGrant(), async (write) => {
-        late = send(write, id).catch(() => {})
-        for (let n = 0; n < microtasks; n++) await undefined
+      let lateWrite = Promise.resolve<unknown>(undefined)
+
+      const transaction = runner.runFenced(makeUniqueGrant(), async (write) => {
+        lateWrite = startWrite(write, id).catch(() => {})
+        for (let i = 0; i < microtasks; i++) await undefined
         throw BRANCH_FAILURE
       })
-      await expect(running).rejects.toBe(BRANCH_FAILURE)
-      if ((await observeLateWrite(late, () => has(id))) === 'commits') return 'commits'
+      await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+
+      if ((await observeLateWrite(lateWrite, () => hasNote(id))) === 'commits') return 'commits'
     }
     return 'rejects'
   }
 
-  /** A write waits for a lock, with another write queued behind it, and then deadlocks. Nothing catches the error. */
-  async function deadlock(entrance: FencedRunner): Promise<LateWriteOutcome> {
-    const [mine, theirs, id] = [uniqueName(), uniqueName(), uniqueName()]
-    const rival = await heavyRival(insertNoteSql(theirs))
-    let late = Promise.resolve<unknown>(undefined)
-    let crossing = late
-    const running = entrance.runFenced(makeUniqueGrant(), async (write) => {
-      await write(mine)
-      const first = send(write, theirs)
-      await statementWaits()
-      late = send(write, id)
-      crossing = rival.query(insertNoteSql(mine))
-      return Promise.all([first, late])
+  /**
+   * The transaction waits for a row of a rival transaction, with the late write queued behind that statement. Then the
+   * rival asks for one of the transaction's rows, and the deadlock rolls it back. The callback does not catch the error.
+   */
+  async function writeBehindDeadlock(runner: FencedRunner): Promise<LateWriteOutcome> {
+    const ownId = uniqueName()
+    const rivalId = uniqueName()
+    const lateId = uniqueName()
+    const rival = await beginHeavyTransaction(insertNoteSql(rivalId))
+    let lateWrite = Promise.resolve<unknown>(undefined)
+    let rivalWrite = lateWrite
+
+    const transaction = runner.runFenced(makeUniqueGrant(), async (write) => {
+      await write(ownId)
+      const blockedWrite = startWrite(write, rivalId)
+      await waitForRowLockWait()
+      lateWrite = startWrite(write, lateId)
+      rivalWrite = rival.query(insertNoteSql(ownId))
+      return Promise.all([blockedWrite, lateWrite])
     })
-    await expect(running).rejects.toSatisfy(isDeadlock)
-    await crossing
+    await expect(transaction).rejects.toSatisfy(isDeadlock)
+    await rivalWrite
     await rival.query('rollback')
-    return observeLateWrite(late, () => has(id))
+
+    return observeLateWrite(lateWrite, () => hasNote(lateId))
   }
 
-  const table = readLateWriteTable()
+  const guideTable = readLateWriteTable()
 
-  it('every row of the table has a test, and has advice if a statement can commit', () => {
-    expect([...table.keys()].sort()).toEqual([...Object.keys(rows), 'Mongoose'].sort())
-    for (const [name, { branch, deadlock, advice }] of table) {
-      if ([branch, deadlock].includes('commits')) expect(advice, name).not.toMatch(/^(Nothing)?$/)
+  it('every row of "Writes after a rollback" has a test, and gives advice if a late write can commit', () => {
+    // The MongoDB tests check the row of Mongoose.
+    expect([...guideTable.keys()].sort()).toEqual([...Object.keys(runnersByRow), 'Mongoose'].sort())
+
+    for (const [rowName, { branch, deadlock, advice }] of guideTable) {
+      if ([branch, deadlock].includes('commits')) expect(advice, rowName).not.toMatch(/^(Nothing)?$/)
     }
   })
 
-  it('every callback with further columns has a test', () => {
-    const drivers = engine === 'mysql' ? / on mysql2/ : / on (pg|postgres)/
-    const callbacks = Object.keys(CALLBACK_OUTCOMES).filter((name) => drivers.test(name))
-    expect(Object.values(rows).flatMap(Object.keys)).toEqual(expect.arrayContaining(callbacks))
+  it("every entry of CALLBACK_OUTCOMES for this database's drivers has a test", () => {
+    const driverPattern = engine === 'mysql' ? / on mysql2/ : / on (pg|postgres)/
+    const callbackNames = Object.keys(CALLBACK_OUTCOMES).filter((name) => driverPattern.test(name))
+
+    expect(Object.values(runnersByRow).flatMap(Object.keys)).toEqual(expect.arrayContaining(callbackNames))
   })
 
-  for (const [row, entrances] of Object.entries(rows)) {
-    describe.each(Object.entries(entrances))('%s', (name, open) => {
-      const cells = table.get(row)
-      let entrance: FencedRunner
+  for (const [rowName, runners] of Object.entries(runnersByRow)) {
+    describe.each(Object.entries(runners))('%s', (name, createRunner) => {
+      const documented = guideTable.get(rowName)
+      let runner: FencedRunner
       beforeAll(async () => {
-        entrance = await open()
+        runner = await createRunner()
       })
-      afterAll(() => entrance?.close?.())
+      afterAll(() => runner?.close?.())
 
       // The table gives the worst outcome of a row. Kysely 0.29.10 rejects statements once the rollback has begun.
-      const branch = name in onNewerKysely ? 'rejects' : cells?.branch
-      it(`${name} ${branch} a write of a branch that outlives the transaction`, async () => {
-        const outcomes = [await during(entrance, twoWrites), await afterwards(entrance)]
-        if (row.startsWith('Prisma 6')) {
+      const branchOutcome = name in newerKyselyRunners ? 'rejects' : documented?.branch
+      it(`${name} ${branchOutcome} a write from a parallel branch that outlives the transaction`, async () => {
+        const outcomes = [await writeDuringRollback(runner, twoWrites), await writeAfterRollback(runner)]
+
+        // Prisma rejects a call that begins after the rollback, so only a call that has already begun can commit.
+        if (rowName.startsWith('Prisma 6')) {
           expect(outcomes).toEqual(['rejects', 'rejects'])
-          outcomes.push(await during(entrance, (_, tx, id) => upsert(tx, id)))
+          outcomes.push(await writeDuringRollback(runner, (_, tx, id) => prismaUpsert(tx, id)))
         }
-        if (row === 'Prisma 8') {
+        if (rowName === 'Prisma 8') {
           expect(outcomes).toEqual(['rejects', 'rejects'])
-          outcomes.push(await justBefore(entrance))
+          outcomes.push(await writeJustBeforeRollback(runner))
         }
-        // The journal closes a connection of pg, which a statement behind the rollback may reach first.
+
+        // On pg, the journal closes the connection, but a statement behind the rollback may reach it first.
         if (/journal.* on pg/.test(name)) expect(outcomes.shift()).not.toBe('commits')
-        if (branch === 'commits') expect(outcomes).toContain('commits')
-        else expect(new Set(outcomes)).toEqual(new Set([branch]))
+        if (branchOutcome === 'commits') expect(outcomes).toContain('commits')
+        else expect(new Set(outcomes)).toEqual(new Set([branchOutcome]))
       })
 
-      defineCallbackTests(name, (work) => entrance.runFenced(makeUniqueGrant(), async (_, tx) => work(tx)), has)
+      defineCallbackTests(name, (work) => runner.runFenced(makeUniqueGrant(), async (_, tx) => work(tx)), hasNote)
 
       if (engine === 'mysql') {
         // The table gives the worst outcome of a row, and this Prisma client has the guard.
-        const outcome = name === 'nestjs-cls with Prisma' ? 'rejects' : cells?.deadlock
-        it(`${name} ${outcome} a write that is queued behind a deadlock`, async () => {
-          expect(await deadlock(entrance)).toBe(outcome)
+        const deadlockOutcome = name === 'nestjs-cls with Prisma' ? 'rejects' : documented?.deadlock
+        it(`${name} ${deadlockOutcome} a write that is queued behind a deadlock`, async () => {
+          expect(await writeBehindDeadlock(runner)).toBe(deadlockOutcome)
         })
       }
 
       if (name === 'nestjs-cls with Prisma') {
         it(`${name} rejects a late write through a txHost.tx that was read once`, async () => {
-          const readOnce: FencedRunner = {
-            runFenced: (grant, work) => entrance.runFenced(grant, (_, tx) => work((id) => upsert(tx, id), tx)),
+          const savedTxRunner: FencedRunner = {
+            runFenced: (grant, work) => runner.runFenced(grant, (_, tx) => work((id) => prismaUpsert(tx, id), tx)),
           }
-          expect([await during(readOnce, twoWrites), await afterwards(readOnce)]).toEqual(['rejects', 'rejects'])
+
+          expect(await writeDuringRollback(savedTxRunner, twoWrites)).toBe('rejects')
+          expect(await writeAfterRollback(savedTxRunner)).toBe('rejects')
         })
       }
 
-      if (row.startsWith('Prisma 6')) {
-        it(`${name} ${cells?.branch} the rest of a call that its timeout interrupts`, async () => {
-          const timers = vi.spyOn(globalThis, 'setTimeout')
-          onTestFinished(() => timers.mockRestore())
-          const [id, whileBlocked] = [uniqueName(), await lockTable('notes')]
-          const running = entrance.runFenced(makeUniqueGrant(), (_, tx) => upsert(tx, id))
-          const failed = expect(running).rejects.toMatchObject({ code: 'P2028' })
-          await whileBlocked(() => timers.mock.calls.findLast(([, ms]) => ms === PRISMA_TIMEOUT_MS)?.[0]())
-          await failed
-          expect(await has(id)).toBe(cells?.branch === 'commits')
+      if (rowName.startsWith('Prisma 6')) {
+        it(`${name} ${documented?.branch} the rest of a call that its timeout interrupts`, async () => {
+          const setTimeoutSpy = vi.spyOn(globalThis, 'setTimeout')
+          onTestFinished(() => setTimeoutSpy.mockRestore())
+          const firePrismaTimeout = () =>
+            setTimeoutSpy.mock.calls.findLast(([, delayMs]) => delayMs === PRISMA_TIMEOUT_MS)?.[0]()
+          const id = uniqueName()
+          const interruptAndUnlock = await lockTable('notes')
+
+          // The transaction times out while the upsert's SELECT waits for the table, and so before its INSERT.
+          const transaction = runner.runFenced(makeUniqueGrant(), (_, tx) => prismaUpsert(tx, id))
+          const rejected = expect(transaction).rejects.toMatchObject({ code: 'P2028' }) // "Transaction already closed"
+          await interruptAndUnlock(firePrismaTimeout)
+          await rejected
+
+          expect(await hasNote(id)).toBe(documented?.branch === 'commits')
         })
       }
     })
   }
 
   it("the timeout of the guide's Prisma example outlasts the wait for a frozen holder", () => {
-    expect(Number(/\btimeout: ([\d_]+)/.exec(readGuide('prisma.md'))?.[1]?.replaceAll('_', ''))).toBeGreaterThan(
-      new LockWaitMonitor().idleLimitMs,
-    )
+    const documentedTimeoutMs = Number(/\btimeout: ([\d_]+)/.exec(readGuide('prisma.md'))?.[1]?.replaceAll('_', ''))
+
+    expect(documentedTimeoutMs).toBeGreaterThan(new LockWaitMonitor().idleLimitMs)
   })
 
   it('the transaction method of drizzle(tx) commits the fenced transaction early', async () => {
     const id = uniqueName()
     const { drizzleOn } = await loadOrms()
-    const running = fence.transaction(subject.pool() as never, makeUniqueGrant(), async (tx) => {
+
+    const transaction = fence.transaction(subject.pool() as never, makeUniqueGrant(), async (tx) => {
       await drizzleOn(engine, tx).transaction(async (_, write) => write(id))
       throw BRANCH_FAILURE
     })
-    await expect(running).rejects.toBe(BRANCH_FAILURE)
-    expect(await has(id)).toBe(true)
+
+    await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+    expect(await hasNote(id)).toBe(true)
   })
 
   if (engine === 'postgres') {
-    it('Drizzle on postgres.js 3 rejects a late write, or never sends it', async () => {
-      const entrance = await orm('Drizzle on postgres.js')()
+    it('Drizzle on postgres.js 3 rejects a write after the rollback, and never sends one during it', async () => {
+      const runner = await ormRunner('Drizzle on postgres.js')()
       const id = uniqueName()
-      const isSettled = vi.fn()
-      await during(entrance, async (write) => {
+      const onSettled = vi.fn()
+
+      // The second write is not awaited, because it never settles.
+      await writeDuringRollback(runner, async (write) => {
         await write(uniqueName())
-        send(write, id).then(isSettled, isSettled)
+        startWrite(write, id).then(onSettled, onSettled)
       })
-      expect([await afterwards(entrance), await has(id), isSettled.mock.calls]).toEqual(['rejects', false, []])
-      await entrance.close?.()
+
+      expect(await writeAfterRollback(runner)).toBe('rejects')
+      expect(await hasNote(id)).toBe(false)
+      expect(onSettled).not.toHaveBeenCalled()
+      await runner.close?.()
     })
-    return
+    return // The remaining tests are for MySQL.
   }
 
   it('prepared statements of mysql2 that are queued behind the rollback settle, and store nothing', async () => {
-    const entrance = inFence((tx) => (id) => Object(tx).query(insertNoteSql(id)))()
-    const outcome = await during(entrance, async (_, tx, id) => {
+    const runner = fenceTransactionRunner((tx) => (id) => Object(tx).query(insertNoteSql(id)))()
+
+    const outcome = await writeDuringRollback(runner, async (_, tx, id) => {
       const statement = await Object(tx).prepare('insert into notes values (?)')
-      await Promise.allSettled([id, id, id].map((one) => statement.execute([one])))
+      await Promise.allSettled([id, id, id].map((value) => statement.execute([value])))
     })
+
     expect(outcome).toBe('rolls back')
   })
 
@@ -359,16 +402,19 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     await subject.queryRows('create table panels as select 1 as id')
     await subject.queryRows('create table counters (id int primary key, n int, panelId int default 1)')
     await subject.queryRows('insert into counters (id, n) values (1, 0), (2, 0), (3, 0)')
-    const rival = await heavyRival('update counters set n = 9 where id = 2')
+    const rival = await beginHeavyTransaction('update counters set n = 9 where id = 2')
     const { saveAll } = await loadCounters()
+
+    // `save` updates row 1 and waits for row 2, with row 3 queued. The rival then asks for row 1, which deadlocks.
     const saving = saveAll(subject.ormOptions().url, [1, 2, 3], { cascades }, (tx) =>
       fence.admit(tx as never, makeUniqueGrant()),
     )
-    const failed = expect(saving).rejects.toSatisfy(isDeadlock)
-    await statementWaits()
+    const rejected = expect(saving).rejects.toSatisfy(isDeadlock)
+    await waitForRowLockWait()
     await rival.query('update counters set n = 9 where id = 1')
-    await failed
+    await rejected
     await rival.query('rollback')
+
     expect(await subject.queryRows('select id from counters where n = 1')).toEqual([{ id: 3 }])
   })
 }

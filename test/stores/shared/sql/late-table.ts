@@ -1,10 +1,11 @@
-// Reads the table of docs/guides/orms.md that says what happens to a statement after its transaction was rolled back.
-// Callbacks that borrow a connection from Holdfast have further columns, which the guide does not print.
+// The expected outcomes of a late write: a statement that runs after its transaction was rolled back. Most are read
+// from the table in docs/guides/orms.md. Callbacks that borrow a connection from Holdfast have additional scenarios,
+// which the guide does not show, so their outcomes are listed here.
 import { readFileSync } from 'node:fs'
 
 export type LateWriteOutcome = 'commits' | 'rejects' | 'rolls back'
 
-export interface Row {
+export interface LateWriteRow {
   /** The outcome of a write in a branch that outlives its transaction. */
   readonly branch: string
   /** The outcome of a write that is queued behind a deadlock on MySQL. */
@@ -15,9 +16,10 @@ export interface Row {
 export const readGuide = (page: string): string =>
   readFileSync(new URL(`../../../../docs/guides/${page}`, import.meta.url), 'utf8')
 
-/** The rows by the text of their first cell, without Markdown. */
-export function readLateWriteTable(): Map<string, Row> {
+/** Returns the table's rows, keyed by the text of their first cell without its Markdown. */
+export function readLateWriteTable(): Map<string, LateWriteRow> {
   const [, section = ''] = readGuide('orms.md').split('## Writes after a rollback')
+  // Skip the header and the separator below it.
   const [, , ...lines] = /^\|.*(\n\|.*)+/m.exec(section)?.[0].split('\n') ?? []
   const rows = lines.map((line) => line.replaceAll(/[`*]/g, '').split(/ *\| */))
   return new Map(
@@ -25,11 +27,12 @@ export function readLateWriteTable(): Map<string, Row> {
   )
 }
 
+/** Waits for a late write. "rolls back" means that it resolved, but stored nothing. */
 export async function observeLateWrite(
-  late: PromiseLike<unknown>,
+  lateWrite: PromiseLike<unknown>,
   isStored: () => Promise<boolean>,
 ): Promise<LateWriteOutcome> {
-  const [{ status }] = await Promise.allSettled([late])
+  const [{ status }] = await Promise.allSettled([lateWrite])
   if (await isStored()) return 'commits'
   return status === 'rejected' ? 'rejects' : 'rolls back'
 }
@@ -49,11 +52,13 @@ export type CallbackScenario =
 
 /**
  * What the caller sees, and how many rows are stored. The caller of a late statement is the branch that sends it. A
- * column that does not apply has no cell.
+ * scenario that does not apply to a driver is left out.
  */
-export type Cells = Partial<Record<CallbackScenario, `${'resolves' | 'rejects'}, stores ${number}${'' | ', warns'}`>>
+export type CallbackOutcomes = Partial<
+  Record<CallbackScenario, `${'resolves' | 'rejects'}, stores ${number}${'' | ', warns'}`>
+>
 
-const PG: Cells = {
+const PG: CallbackOutcomes = {
   'a statement after the rollback': 'rejects, stores 0',
   'a statement after the commit': 'rejects, stores 0',
   'a late statement with a callback': 'rejects, stores 0',
@@ -67,13 +72,13 @@ const PG: Cells = {
 }
 
 /** The journal passes the client itself, which stays usable after a success. */
-const PG_JOURNAL: Cells = {
+const PG_JOURNAL: CallbackOutcomes = {
   ...PG,
   'a statement after the commit': 'resolves, stores 1',
   'a prepared statement after the commit': 'resolves, stores 1',
 }
 
-const POSTGRES_JS: Cells = {
+const POSTGRES_JS: CallbackOutcomes = {
   'a statement after the rollback': 'rejects, stores 0',
   'a statement after the commit': 'rejects, stores 0',
   'a prepared statement after the rollback': 'rejects, stores 0',
@@ -84,15 +89,15 @@ const POSTGRES_JS: Cells = {
   'a returned array with a failing statement': 'rejects, stores 0',
 }
 
-/** The guard for version 3 takes a lowercase `commit` for that of the driver. */
-const POSTGRES_JS_3: Cells = {
+/** The guard for version 3 mistakes a lowercase `commit` for the driver's own. */
+const POSTGRES_JS_3: CallbackOutcomes = {
   ...POSTGRES_JS,
   'an inner commit between two writes': 'rejects, stores 1',
   'an uppercase COMMIT between two writes': 'resolves, stores 2',
 }
 
-/** The further columns. docs/reference/fences.md explains each cell that stores a write without the fence. */
-export const CALLBACK_OUTCOMES: Readonly<Record<string, Cells>> = {
+/** The outcomes for each callback. docs/reference/fences.md explains each one that stores a write without the fence. */
+export const CALLBACK_OUTCOMES: Readonly<Record<string, CallbackOutcomes>> = {
   'fence.transaction on pg': PG,
   'fence.transaction on postgres.js 3': POSTGRES_JS_3,
   'fence.transaction on postgres.js 4': POSTGRES_JS,

@@ -1,4 +1,4 @@
-// The interface to the real ORMs of test/clients/orms. That folder is compiled separately, since its packages are heavy.
+// The interface to the real ORMs of test/clients/orms. It is compiled separately, because its packages are heavy.
 
 import type { OrmObject, SqlEngine } from '../../../../src/stores/shared/sql/orms.js'
 import type { SynchronousDrizzle } from '../../../../src/stores/sqlite/driver/orm.js'
@@ -19,7 +19,7 @@ export interface OrmOptions {
   readonly engine: SqlEngine
   /** For SQLite, the path of the file. */
   readonly url: string
-  /** The most connections to Postgres or MySQL. Default: that of the library. */
+  /** The maximum number of connections to Postgres or MySQL. Default: that of the library. */
   readonly poolSize?: number
   /** Opens Prisma without `guardPrisma`. Default: only on SQLite. */
   readonly isUnguarded?: boolean
@@ -40,9 +40,9 @@ export interface OpenedSyncOrm {
   close(): unknown
 }
 
-export type OrmOpeners = Record<OrmName, (place: OrmOptions) => OpenedOrm | Promise<OpenedOrm>> & {
+export type OrmOpeners = Record<OrmName, (options: OrmOptions) => OpenedOrm | Promise<OpenedOrm>> & {
   /** Prisma with an extension for row-level security, which runs each statement in a transaction of its own. */
-  prismaWithTenant(place: OrmOptions): OpenedOrm
+  prismaWithTenant(options: OrmOptions): OpenedOrm
   synchronousDrizzle(path: string): OpenedSyncOrm
   synchronousDrizzle1(path: string): Promise<OpenedSyncOrm>
   /** Drizzle on the `tx` of `fence.transaction`, with pg or mysql2. */
@@ -75,6 +75,7 @@ export interface Counters {
   readAgain(url: string, between: () => Promise<unknown>, options: { clear?: boolean }): Promise<number>
 }
 
+/** The timeout of Prisma's transactions. Tests find Prisma's timer by this unusual delay, and fire it early. */
 export const PRISMA_TIMEOUT_MS = 179_000
 
 export const ORMS_FOLDER = new URL('../../../clients/orms/', import.meta.url)
@@ -90,7 +91,7 @@ export const loadAmbientLibraries = async (): Promise<AmbientLibraries> =>
 
 export const MIGRATORS = ['Knex', 'Drizzle on pg', 'Drizzle on a postgres.js 3 pool'] as const
 
-/** Each function is one deploy. It applies those of the SQL `migrations` that the Postgres database does not have yet. */
+/** Each function is one deploy. It applies the SQL `migrations` that the Postgres database does not have yet. */
 export type Migrators = Record<
   (typeof MIGRATORS)[number],
   (url: string, migrations: readonly string[]) => Promise<void>

@@ -1,4 +1,5 @@
-// `guardPrisma` on a real server: no write outlives a rollback, and Prisma's ordinary transactions keep working.
+// Tests `guardPrisma` on a real Postgres or MySQL server: no write of a transaction may commit after its rollback, and
+// Prisma's ordinary transactions must keep working.
 import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { captureWarnings } from '../../../core/capture-warnings.js'
 import type { LateStatementSubject } from './late-statements.js'
@@ -6,50 +7,59 @@ import { createLockWaitHelpers, insertNoteSql, isDeadlock, makeUniqueGrant, uniq
 import { loadOrms, PRISMA_TIMEOUT_MS } from './opened-orm.js'
 import { NESTED_WRITE_TABLES, PRISMA_VERSIONS, type Prisma, runNestedWrite } from './prisma.js'
 
-const CLOSED = { name: 'PrismaClientKnownRequestError', code: 'P2028' }
-const write = (tx: Prisma, id: string): Promise<unknown> => tx.notes.create({ data: { id } })
-const run = (tx: Prisma, sql: string): Promise<unknown> => tx.$executeRawUnsafe(sql)
-const errorOf = (promise: Promise<unknown>) => promise.catch((error: unknown) => error)
-let tokens = 0
+const PRISMA_CODES = { transactionClosed: 'P2028', deadlock: 'P2034', duplicateKey: 'P2002' }
+const TRANSACTION_CLOSED_ERROR = { name: 'PrismaClientKnownRequestError', code: PRISMA_CODES.transactionClosed }
+const MYSQL_DEADLOCK_CODE = '1213'
+
+const createNote = (tx: Prisma, id: string): Promise<unknown> => tx.notes.create({ data: { id } })
+const executeSql = (tx: Prisma, sql: string): Promise<unknown> => tx.$executeRawUnsafe(sql)
+const catchError = (promise: Promise<unknown>) => promise.catch((error: unknown) => error)
+
+/** Each nested write has its own token, which identifies its rows. */
+let lastToken = 0
 
 export function definePrismaGuardTests(engine: 'postgres' | 'mysql', subject: LateStatementSubject): void {
-  const {
-    hasNote: has,
-    lockTable,
-    beginHeavyTransaction: heavyRival,
-    waitForRowLockWait: statementWaits,
-    sessionIs,
-  } = createLockWaitHelpers(engine, subject)
-  const partsOf = async (token: number) =>
+  const { hasNote, lockTable, beginHeavyTransaction, waitForRowLockWait, waitForSessionState } = createLockWaitHelpers(
+    engine,
+    subject,
+  )
+  /** Counts how many of the three parts of a nested write are stored. */
+  const countStoredParts = async (token: number) =>
     (await subject.queryRows(`select 1 from writes where token = ${token}`)).length
-  const fenced = (db: Prisma, work: (tx: Prisma) => Promise<unknown>): Promise<unknown> =>
+  const runFenced = (db: Prisma, work: (tx: Prisma) => Promise<unknown>): Promise<unknown> =>
     db.$transaction((tx: never) => subject.fence.admit(tx, makeUniqueGrant()).then(() => work(tx)))
 
   beforeAll(async () => {
     for (const sql of NESTED_WRITE_TABLES[engine]) await subject.queryRows(sql)
   })
 
-  describe.each(PRISMA_VERSIONS)('guardPrisma with %s', (name) => {
+  describe.each(PRISMA_VERSIONS)('guardPrisma with %s', (version) => {
     let guarded: Prisma
     let unguarded: Prisma
     beforeAll(async () => {
-      const open = (await loadOrms())[name]
-      guarded = (await open({ ...subject.ormOptions(), poolSize: 1 })).db
-      unguarded = (await open({ ...subject.ormOptions(), isUnguarded: true })).db
+      const openPrisma = (await loadOrms())[version]
+      guarded = (await openPrisma({ ...subject.ormOptions(), poolSize: 1 })).db
+      unguarded = (await openPrisma({ ...subject.ormOptions(), isUnguarded: true })).db
     })
     // The pool has one connection, so this hangs if a test has leaked it.
-    afterEach(() => guarded.$transaction((tx: Prisma) => write(tx, uniqueName())))
+    afterEach(() => guarded.$transaction((tx: Prisma) => createNote(tx, uniqueName())))
     afterAll(() => Promise.all([guarded.$disconnect(), unguarded.$disconnect()]))
 
+    /** Fires Prisma's timeout while a table lock blocks a nested write. Returns the number of parts that are stored. */
     async function timeOutNestedWrite(db: Prisma): Promise<number> {
-      const timers = vi.spyOn(globalThis, 'setTimeout')
-      onTestFinished(() => timers.mockRestore())
-      const [token, whileBlocked] = [++tokens, await lockTable('writes')]
-      const failed = errorOf(fenced(db, (tx) => runNestedWrite(tx, token)))
-      await whileBlocked(() => timers.mock.calls.findLast(([, ms]) => ms === PRISMA_TIMEOUT_MS)?.[0]())
-      const error = await failed
-      if (db === guarded) expect(error).toMatchObject(CLOSED)
-      return partsOf(token)
+      const setTimeoutSpy = vi.spyOn(globalThis, 'setTimeout')
+      onTestFinished(() => setTimeoutSpy.mockRestore())
+      const firePrismaTimeout = () =>
+        setTimeoutSpy.mock.calls.findLast(([, delayMs]) => delayMs === PRISMA_TIMEOUT_MS)?.[0]()
+      const token = ++lastToken
+      const interruptAndUnlock = await lockTable('writes')
+
+      const failure = catchError(runFenced(db, (tx) => runNestedWrite(tx, token)))
+      await interruptAndUnlock(firePrismaTimeout)
+      const error = await failure
+
+      if (db === guarded) expect(error).toMatchObject(TRANSACTION_CLOSED_ERROR)
+      return countStoredParts(token)
     }
 
     it('the rest of a nested write commits after the timeout, unless the guard rejects it with P2028', async () => {
@@ -58,66 +68,91 @@ export function definePrismaGuardTests(engine: 'postgres' | 'mysql', subject: La
     })
 
     it('the rest of a nested write rejects after $disconnect()', async () => {
-      const [token, whileBlocked] = [++tokens, await lockTable('writes')]
-      const failed = errorOf(fenced(guarded, (tx) => runNestedWrite(tx, token)))
+      const token = ++lastToken
+      const interruptAndUnlock = await lockTable('writes')
+
+      // Prisma disconnects while the nested write waits for the table.
+      const failure = catchError(runFenced(guarded, (tx) => runNestedWrite(tx, token)))
       let disconnected: unknown
-      await whileBlocked(() => {
+      await interruptAndUnlock(() => {
         disconnected = guarded.$disconnect()
       })
       await disconnected
-      expect([await failed, await partsOf(token)]).toMatchObject([CLOSED, 0])
+
+      expect(await failure).toMatchObject(TRANSACTION_CLOSED_ERROR)
+      expect(await countStoredParts(token)).toBe(0)
     })
 
-    it('nested writes, batches and extensions commit', async () => {
-      const [token, first, second] = [++tokens, uniqueName(), uniqueName()]
+    it('a nested write on an extended client and a batch transaction still commit with the guard', async () => {
+      const token = ++lastToken
+      const firstId = uniqueName()
+      const secondId = uniqueName()
+
       await runNestedWrite(guarded.$extends({}), token)
-      await guarded.$transaction([write(guarded, first), write(guarded, second)])
-      expect([await partsOf(token), await has(first), await has(second)]).toEqual([3, true, true])
+      await guarded.$transaction([createNote(guarded, firstId), createNote(guarded, secondId)])
+
+      expect(await countStoredParts(token)).toBe(3)
+      expect(await hasNote(firstId)).toBe(true)
+      expect(await hasNote(secondId)).toBe(true)
     })
 
     it.each(['rollback;', "ROLLBACK /*app='shop'*/"])(
       'a dry run that sends %j resolves, and a write after that rejects',
-      async (sql) => {
+      async (rollbackSql) => {
         const id = uniqueName()
-        await fenced(guarded, async (tx) => {
-          await write(tx, id)
-          await run(tx, sql)
-          await expect(write(tx, id)).rejects.toMatchObject(CLOSED)
+
+        await runFenced(guarded, async (tx) => {
+          await createNote(tx, id)
+          await executeSql(tx, rollbackSql)
+          await expect(createNote(tx, id)).rejects.toMatchObject(TRANSACTION_CLOSED_ERROR)
         })
-        expect(await has(id)).toBe(false)
+
+        expect(await hasNote(id)).toBe(false)
       },
     )
 
-    it("the stack of a queued statement's error has the application's frames", async () => {
-      const limit = Error.stackTraceLimit
+    it("a queued statement's error has the caller's stack, and a released transaction rejects statements", async () => {
+      const originalLimit = Error.stackTraceLimit
       Error.stackTraceLimit = 100
-      onTestFinished(() => void Object.assign(Error, { stackTraceLimit: limit }))
-      const connected = await guarded._engineConfig.adapter.connect()
-      const tx = await connected.startTransaction()
+      onTestFinished(() => void Object.assign(Error, { stackTraceLimit: originalLimit }))
+      // Use the guarded adapter directly, as Prisma does.
+      const connectedAdapter = await guarded._engineConfig.adapter.connect()
+      const tx = await connectedAdapter.startTransaction()
       const send = (sql: string) => tx.executeRaw({ sql, args: [], argTypes: [] })
       async function chargeCustomer() {
         await send('select no_such_column')
       }
-      const [, error] = await Promise.all([send('select 1'), errorOf(chargeCustomer())])
+
+      // The guard queues the failing statement behind `select 1`.
+      const [, error] = await Promise.all([send('select 1'), catchError(chargeCustomer())])
       await send('ROLLBACK')
       await tx.rollback()
-      // The connection is back in the pool, where this could end another transaction.
-      await expect(send('COMMIT')).rejects.toMatchObject({ code: 'P2028' })
-      if (name === 'Prisma 7') await expect(tx.rollbackToSavepoint('a')).rejects.toMatchObject({ code: 'P2028' })
+
+      // The connection is back in the pool, where these statements could end another transaction.
+      const transactionClosed = { code: PRISMA_CODES.transactionClosed }
+      await expect(send('COMMIT')).rejects.toMatchObject(transactionClosed)
+      if (version === 'Prisma 7') await expect(tx.rollbackToSavepoint('a')).rejects.toMatchObject(transactionClosed)
       else expect(tx.rollbackToSavepoint).toBeUndefined()
-      await connected.dispose()
+      await connectedAdapter.dispose()
+
       expect(Object(error).stack).toContain('chargeCustomer')
     })
 
     it('a rollback to a savepoint leaves the transaction open', async () => {
-      const [undone, kept] = [uniqueName(), uniqueName()]
-      await fenced(guarded, async (tx) => {
-        if (name === 'Prisma 7') {
-          await errorOf(tx.$transaction((inner: Prisma) => write(inner, undone).then(() => write(inner, undone))))
-        } else for (const sql of ['SAVEPOINT a', insertNoteSql(undone), 'ROLLBACK TO a']) await run(tx, sql)
-        await write(tx, kept)
+      const undoneId = uniqueName()
+      const keptId = uniqueName()
+
+      await runFenced(guarded, async (tx) => {
+        if (version === 'Prisma 7') {
+          // A nested transaction is a savepoint. The duplicate key rolls it back.
+          const insertTwice = (inner: Prisma) => createNote(inner, undoneId).then(() => createNote(inner, undoneId))
+          await catchError(tx.$transaction(insertTwice))
+        } else for (const sql of ['SAVEPOINT a', insertNoteSql(undoneId), 'ROLLBACK TO a']) await executeSql(tx, sql)
+        await createNote(tx, keptId)
       })
-      expect([await has(undone), await has(kept)]).toEqual([false, true])
+
+      expect(await hasNote(undoneId)).toBe(false)
+      expect(await hasNote(keptId)).toBe(true)
     })
 
     it.each(['admit', 'whileHeld'])('%s warns once, and only about a client without the guard', async (method) => {
@@ -126,72 +161,92 @@ export function definePrismaGuardTests(engine: 'postgres' | 'mysql', subject: La
         engine === 'postgres'
           ? (await import('../../../../src/stores/postgres/fence/fence.js')).postgresFence()
           : (await import('../../../../src/stores/mysql/fence/fence.js')).mysqlFence()
-      const [printed, counts] = [captureWarnings(), [] as number[]]
+      const warnings = captureWarnings()
+
+      const totalsAfterEachClient: number[] = []
       for (const db of [guarded, guarded.$extends({}), unguarded.$extends({}), unguarded]) {
-        await errorOf(db.$transaction((tx: Prisma) => fence[method](tx, makeUniqueGrant())))
-        counts.push(printed.filter((text) => /^HOLDFAST_UNGUARDED_PRISMA: .*guardPrisma/.test(text)).length)
+        await catchError(db.$transaction((tx: Prisma) => fence[method](tx, makeUniqueGrant())))
+        const guardWarnings = warnings.filter((text) => /^HOLDFAST_UNGUARDED_PRISMA: .*guardPrisma/.test(text))
+        totalsAfterEachClient.push(guardWarnings.length)
       }
-      expect(counts).toEqual([0, 0, 1, 1])
+
+      expect(totalsAfterEachClient).toEqual([0, 0, 1, 1])
     })
 
     if (engine === 'postgres') {
-      it('the isolation level reaches the server', async () => {
-        const read = (tx: Prisma) => tx.$queryRaw`select current_setting('transaction_isolation') as level`
-        expect(await guarded.$transaction(read, { isolationLevel: 'Serializable' })).toEqual([
-          { level: 'serializable' },
-        ])
+      it("the guard passes a transaction's isolation level to the server", async () => {
+        const readLevel = (tx: Prisma) => tx.$queryRaw`select current_setting('transaction_isolation') as level`
+
+        const rows = await guarded.$transaction(readLevel, { isolationLevel: 'Serializable' })
+
+        expect(rows).toEqual([{ level: 'serializable' }])
       })
-      return
+      return // The remaining tests are for MySQL.
     }
 
-    /** Makes `tx` the victim of a deadlock, and catches the error. */
+    /** Makes `tx` the victim of a deadlock, and catches the error. `tx` and a rival each ask for the other's row. */
     async function catchDeadlock(tx: Prisma): Promise<void> {
-      const [mine, theirs] = [uniqueName(), uniqueName()]
-      const rival = await heavyRival(insertNoteSql(theirs))
-      await write(tx, mine)
-      const failed = errorOf(write(tx, theirs))
-      await statementWaits()
-      await rival.query(insertNoteSql(mine))
-      expect(await failed).toMatchObject({ code: 'P2034' })
+      const ownId = uniqueName()
+      const rivalId = uniqueName()
+      const rival = await beginHeavyTransaction(insertNoteSql(rivalId))
+      await createNote(tx, ownId)
+
+      const failure = catchError(createNote(tx, rivalId))
+      await waitForRowLockWait()
+      await rival.query(insertNoteSql(ownId))
+
+      expect(await failure).toMatchObject({ code: PRISMA_CODES.deadlock })
       await rival.query('rollback')
     }
 
-    it('after a caught deadlock, a nested write commits without the guard', async () => {
-      const token = ++tokens
-      await fenced(unguarded, (tx) => catchDeadlock(tx).then(() => runNestedWrite(tx, token)))
-      expect(await partsOf(token)).toBe(3)
+    it('without the guard, a nested write commits after a caught deadlock', async () => {
+      const token = ++lastToken
+
+      await runFenced(unguarded, (tx) => catchDeadlock(tx).then(() => runNestedWrite(tx, token)))
+
+      expect(await countStoredParts(token)).toBe(3)
     })
 
-    it('after a caught deadlock, writes and the commit reject, and the clean-up passes', async () => {
-      const [token, lock] = [++tokens, uniqueName()]
-      const error = await errorOf(
-        fenced(guarded, async (tx) => {
-          for (const sql of ['set foreign_key_checks = 0', `do get_lock('${lock}', 0)`]) await run(tx, sql)
+    it('after a caught deadlock, the guard rejects writes and the commit, but allows cleanup statements', async () => {
+      const token = ++lastToken
+      const lockName = uniqueName()
+
+      const commitError = await catchError(
+        runFenced(guarded, async (tx) => {
+          for (const sql of ['set foreign_key_checks = 0', `do get_lock('${lockName}', 0)`]) await executeSql(tx, sql)
           await catchDeadlock(tx)
-          await expect(runNestedWrite(tx, token)).rejects.toMatchObject({ code: 'P2034' })
-          for (const sql of ['set foreign_key_checks = 1', `do release_lock('${lock}')`]) await run(tx, sql)
+          await expect(runNestedWrite(tx, token)).rejects.toMatchObject({ code: PRISMA_CODES.deadlock })
+          for (const sql of ['set foreign_key_checks = 1', `do release_lock('${lockName}')`]) await executeSql(tx, sql)
         }),
       )
-      expect(error).toMatchObject({ name: 'DriverAdapterError', cause: { originalCode: '1213' } })
-      expect(await partsOf(token)).toBe(0)
-      const isClean = `select 1 from dual where @@foreign_key_checks and is_free_lock('${lock}')`
-      expect(await guarded.$queryRawUnsafe(isClean)).toHaveLength(1)
+
+      expect(commitError).toMatchObject({ name: 'DriverAdapterError', cause: { originalCode: MYSQL_DEADLOCK_CODE } })
+      expect(await countStoredParts(token)).toBe(0)
+      // The pool has one connection, so this query runs in the session of the transaction.
+      const selectIfCleanedUp = `select 1 from dual where @@foreign_key_checks and is_free_lock('${lockName}')`
+      expect(await guarded.$queryRawUnsafe(selectIfCleanedUp)).toHaveLength(1)
     })
 
-    it('a transaction commits after a caught deadlock of named locks, or a duplicate key', async () => {
-      const [mine, theirs, rival] = [uniqueName(), uniqueName(), await subject.connect()]
-      await rival.query(`do get_lock('${theirs}', 0)`)
-      await fenced(guarded, async (tx) => {
-        await run(tx, `do get_lock('${mine}', 0)`)
-        const crossing = rival.query(`select get_lock('${mine}', 600)`)
-        await sessionIs('User lock')
-        await expect(run(tx, `SELECT GET_LOCK('${theirs}', 600)`)).rejects.toSatisfy(isDeadlock)
-        await run(tx, `do release_lock('${mine}')`)
-        await crossing
-        await write(tx, mine)
-        await expect(write(tx, mine)).rejects.toMatchObject({ code: 'P2002' })
+    it('a transaction still commits after a caught deadlock of named locks and a caught duplicate key', async () => {
+      const ownName = uniqueName()
+      const rivalName = uniqueName()
+      const rival = await subject.connect()
+      await rival.query(`do get_lock('${rivalName}', 0)`)
+
+      await runFenced(guarded, async (tx) => {
+        // Each session asks for the other's named lock. That deadlock rolls nothing back.
+        await executeSql(tx, `do get_lock('${ownName}', 0)`)
+        const rivalWait = rival.query(`select get_lock('${ownName}', 600)`)
+        await waitForSessionState('User lock')
+        await expect(executeSql(tx, `SELECT GET_LOCK('${rivalName}', 600)`)).rejects.toSatisfy(isDeadlock)
+        await executeSql(tx, `do release_lock('${ownName}')`)
+        await rivalWait
+
+        await createNote(tx, ownName)
+        await expect(createNote(tx, ownName)).rejects.toMatchObject({ code: PRISMA_CODES.duplicateKey })
       })
-      expect(await has(mine)).toBe(true)
+
+      expect(await hasNote(ownName)).toBe(true)
     })
   })
 }

@@ -1,5 +1,6 @@
-// An operation that meets a locked row must decide by the row as it is after the other transaction has committed.
-// That transaction has to change the row: an operation without its own lock would still wait at its UPDATE.
+// An operation that finds its row locked must base its decision on the row as the other transaction commits it. In each
+// test, a transaction updates the row, the operation runs into its lock, and only then does the transaction commit.
+// Locking alone would prove nothing, because an operation that takes no lock of its own would still wait at its UPDATE.
 import { beforeEach, describe, expect, it } from 'vitest'
 import type { Records } from '../../../../src/idempotency/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
@@ -18,34 +19,38 @@ export interface RaceSubject {
 export const LONG_TIMEOUT = { timeoutMs: HOUR_MS }
 
 const AN_HOUR_LONGER = `expires_us = expires_us + ${HOUR_MS * 1_000}`
-const RENEWAL = `update holdfast_lease set ${AN_HOUR_LONGER}`
+const RENEWAL_SQL = `update holdfast_lease set ${AN_HOUR_LONGER}`
 export const NEW_HOLDER_SQL = `update holdfast_lease set claim = 'next', token = token + 1, ${AN_HOUR_LONGER}`
 
-export function defineRaceTests(engine: RaceSubject): void {
+export function defineRaceTests(subject: RaceSubject): void {
   beforeEach(disablePruning)
 
-  /** `each` calls an operation for all keys at once, and resolves with the answer for `key`. */
-  function freshKeys(count: number) {
+  /** `callOnAllKeys` calls an operation on all keys concurrently, and returns the response for the contended `key`. */
+  function createKeys(keyCount: number) {
     const key = uniqueName()
-    const keys = [...Array.from({ length: count - 1 }, uniqueName), key]
-    return { key, each: async <T>(call: (key: string) => Promise<T>) => (await Promise.all(keys.map(call))).at(-1) }
+    const keys = [...Array.from({ length: keyCount - 1 }, uniqueName), key]
+    const callOnAllKeys = async <T>(call: (key: string) => Promise<T>) => (await Promise.all(keys.map(call))).at(-1)
+    return { key, callOnAllKeys }
   }
 
-  /** Keys that the claim `old` holds. */
-  async function held(count: number, options: object = {}) {
-    const [store, { key, each }] = [engine.createStore(), freshKeys(count)]
-    const acquire = (claim: string, more = {}) =>
-      each((one) => store.acquire(makeAcquireRequest(one, claim, more), LONG_TIMEOUT))
+  /** Acquires new keys for the claim `old`. */
+  async function setUpHeldKeys(keyCount: number, options: object = {}) {
+    const store = subject.createStore()
+    const { key, callOnAllKeys } = createKeys(keyCount)
+    const acquire = (claim: string, overrides = {}) =>
+      callOnAllKeys((batchKey) => store.acquire(makeAcquireRequest(batchKey, claim, overrides), LONG_TIMEOUT))
     expect(await acquire('old', options)).toMatchObject({ is: 'granted' })
+
     return {
       store,
       key,
       acquire,
-      renew: () => each((one) => store.renew([{ key: one, claim: 'old', ttlMs: 3 * HOUR_MS }], LONG_TIMEOUT)),
-      release: () => each((one) => store.release(makeGrant(one, 'old'), LONG_TIMEOUT)),
-      /** Returns the answer of `call`, which must leave the new holder's lease unchanged. */
-      async behindNewHolder<T>(call: () => Promise<T>): Promise<T> {
-        const answer = await engine.raceWithUpdate(NEW_HOLDER_SQL, key, call)
+      renew: () =>
+        callOnAllKeys((batchKey) => store.renew([{ key: batchKey, claim: 'old', ttlMs: 3 * HOUR_MS }], LONG_TIMEOUT)),
+      release: () => callOnAllKeys((batchKey) => store.release(makeGrant(batchKey, 'old'), LONG_TIMEOUT)),
+      /** Races `call` with a grant to the claim `next`, and returns its response. It must not change the new lease. */
+      async raceWithNewHolder<T>(call: () => Promise<T>): Promise<T> {
+        const answer = await subject.raceWithUpdate(NEW_HOLDER_SQL, key, call)
         expect(await store.inspect(key, LONG_TIMEOUT)).toMatchObject({ state: 'held', claim: 'next', ttlMs: HOUR_MS })
         return answer
       },
@@ -55,58 +60,75 @@ export function defineRaceTests(engine: RaceSubject): void {
   describe.each([
     ['alone', 1],
     ['in a batch', 3],
-  ])('%s', (_, count) => {
+  ])('%s', (_, keyCount) => {
     it('an acquire of a free key is refused if a new holder commits first', async () => {
-      const { acquire, release, behindNewHolder } = await held(count)
+      const { acquire, release, raceWithNewHolder } = await setUpHeldKeys(keyCount)
       await release()
-      expect(await behindNewHolder(() => acquire('late'))).toMatchObject({ is: 'held' })
+
+      expect(await raceWithNewHolder(() => acquire('late'))).toMatchObject({ is: 'held' })
     })
 
     it('a repeated acquire is refused if a new holder commits first', async () => {
-      const { acquire, behindNewHolder } = await held(count)
-      expect(await behindNewHolder(() => acquire('old'))).toMatchObject({ is: 'held' })
+      const { acquire, raceWithNewHolder } = await setUpHeldKeys(keyCount)
+
+      expect(await raceWithNewHolder(() => acquire('old'))).toMatchObject({ is: 'held' })
     })
 
     it('a renewal reports the lease as lost if a new holder commits first', async () => {
-      const { renew, behindNewHolder } = await held(count)
-      expect(await behindNewHolder(renew)).toMatchObject([{ is: 'lost' }])
+      const { renew, raceWithNewHolder } = await setUpHeldKeys(keyCount)
+
+      expect(await raceWithNewHolder(renew)).toMatchObject([{ is: 'lost' }])
     })
 
     it('a release leaves the key held if a new holder commits first', async () => {
-      const { release, behindNewHolder } = await held(count)
-      expect(await behindNewHolder(release)).toMatchObject({ is: 'lost' })
+      const { release, raceWithNewHolder } = await setUpHeldKeys(keyCount)
+
+      expect(await raceWithNewHolder(release)).toMatchObject({ is: 'lost' })
     })
 
-    it('a token rises although the previous one is ahead of the clock', async () => {
+    it('the next token is higher even if the previous one is ahead of the clock', async () => {
+      // Tokens are times in µs, so this one is an hour in the future.
       const tokenFloor = (Date.now() + HOUR_MS) * 1_000
-      const { acquire, release } = await held(count, { tokenFloor })
+      const { acquire, release } = await setUpHeldKeys(keyCount, { tokenFloor })
       await release()
+
       expect(await acquire('next')).toMatchObject({ is: 'granted', token: tokenFloor + 1 })
     })
 
-    it('a result is not recorded if the takeover by another run commits first', async () => {
-      const [records, { key, each }] = [engine.createRecords(), freshKeys(count)]
-      const runOf = (one: string) => makeBeginRequest({ key: one, claim: 'old', ttlMs: HOUR_MS, retentionMs: HOUR_MS })
-      expect(await each((one) => records.begin(runOf(one), LONG_TIMEOUT))).toMatchObject({ is: 'run' })
+    it('an idempotency result is not recorded if a takeover by another run commits first', async () => {
+      const records = subject.createRecords()
+      const { key, callOnAllKeys } = createKeys(keyCount)
+      const makeRun = (batchKey: string) =>
+        makeBeginRequest({ key: batchKey, claim: 'old', ttlMs: HOUR_MS, retentionMs: HOUR_MS })
+      expect(await callOnAllKeys((batchKey) => records.begin(makeRun(batchKey), LONG_TIMEOUT))).toMatchObject({
+        is: 'run',
+      })
+
       const finish = () =>
-        each((one) => records.finish(runOf(one), { is: 'returned', text: '1' }, HOUR_MS, LONG_TIMEOUT))
-      expect(await engine.raceWithUpdate("update holdfast_record set claim = 'next'", key, finish)).toBe('lost')
+        callOnAllKeys((batchKey) =>
+          records.finish(makeRun(batchKey), { is: 'returned', text: '1' }, HOUR_MS, LONG_TIMEOUT),
+        )
+      expect(await subject.raceWithUpdate("update holdfast_record set claim = 'next'", key, finish)).toBe('lost')
     })
   })
 
   it('a withdrawal leaves the key held if a new holder commits first', async () => {
-    const { store, key, behindNewHolder } = await held(1)
-    await behindNewHolder(() => store.withdraw(key, 'old', LONG_TIMEOUT))
+    const { store, key, raceWithNewHolder } = await setUpHeldKeys(1)
+
+    await raceWithNewHolder(() => store.withdraw(key, 'old', LONG_TIMEOUT))
   })
 
   it('a revocation keeps the expiry of a renewal that commits first', async () => {
-    const { store, key } = await held(1)
-    await engine.raceWithUpdate(RENEWAL, key, () => store.revoke(key, {}, LONG_TIMEOUT))
+    const { store, key } = await setUpHeldKeys(1)
+
+    await subject.raceWithUpdate(RENEWAL_SQL, key, () => store.revoke(key, {}, LONG_TIMEOUT))
+
     expect((await store.inspect(key, LONG_TIMEOUT))?.remainingMs).toBeGreaterThan(HOUR_MS)
   })
 
-  it('a revocation names the new holder that commits first', async () => {
-    const { store, key, behindNewHolder } = await held(1)
-    expect(await behindNewHolder(() => store.revoke(key, {}, LONG_TIMEOUT))).toMatchObject({ claim: 'next' })
+  it('a revocation returns the new holder if that holder commits first', async () => {
+    const { store, key, raceWithNewHolder } = await setUpHeldKeys(1)
+
+    expect(await raceWithNewHolder(() => store.revoke(key, {}, LONG_TIMEOUT))).toMatchObject({ claim: 'next' })
   })
 }

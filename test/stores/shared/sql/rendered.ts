@@ -4,8 +4,8 @@ import type { LeaseStore } from '../../../../src/protocol/contract.js'
 const LEASE = { key: 'report', claim: 'first', holder: 'worker', token: 1, ttlMs: 1_000 }
 
 /**
- * Calls each operation, and returns the texts that the store's driver has added to `sent`, under the operation's name.
- * No server answers, so an operation may fail after it has sent its statement.
+ * Calls each operation, and returns its name followed by the statements that the store's driver has added to `sent`.
+ * There is no server, so an operation may fail after it has sent its statement.
  */
 export async function renderStatements(
   store: LeaseStore & { prune(): Promise<number> },
@@ -22,11 +22,13 @@ export async function renderStatements(
     list: () => store.list?.({ prefix: 'report' })[Symbol.asyncIterator]().next(),
     prune: () => store.prune(),
   }
+
   const sections: string[] = []
   for (const [name, run] of Object.entries(operations)) {
     await run()?.catch(() => {})
     sections.push(`-- ${name}\n${joinStatements(sent.splice(0))}`)
   }
+
   await store.close?.()
   return sections.join('\n')
 }

@@ -1,4 +1,4 @@
-// Keeps the timeouts and ttls of SQL stores from running out by chance on a busy machine.
+// Keeps the timeouts and TTLs of SQL stores from expiring by chance on a busy machine.
 import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -22,7 +22,7 @@ export function createLenientClock(): Clock & { skip(ms: number): void } {
   }
 }
 
-/** Lets a lease with a long ttl expire now. */
+/** Makes a lease with a long TTL expire now, by shortening it with a last renewal. */
 export async function expireLease(store: LeaseStore, key: string, claim: string): Promise<void> {
   await store.renew([{ key, claim, ttlMs: 1, last: true }])
   await waitUntil('the expiry', async () => (await store.inspect(key))?.state === 'free')

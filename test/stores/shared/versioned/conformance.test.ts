@@ -1,4 +1,5 @@
-// The protocol of observed expiry, over an engine in memory that has versions and no clock.
+// Runs the conformance suite on the compare-and-set store that NATS and Kubernetes share. Its backend here is an
+// in-memory register with versions but no clock, so each client has to observe for itself that a lease has expired.
 import { describe, it } from 'vitest'
 import { KEY_BYTES_MAX } from '../../../../src/core/keys.js'
 import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
@@ -14,7 +15,7 @@ runConformance({
   create() {
     const clock = new VirtualClock()
     const register = new VersionedRegister()
-    const open = () =>
+    const createStore = () =>
       createVersionedStore({
         name: 'register',
         backend: register.connect(),
@@ -33,6 +34,6 @@ runConformance({
           keyBytesMax: KEY_BYTES_MAX,
         },
       })
-    return { store: open(), open, passMs: (ms) => clock.advance(ms) }
+    return { store: createStore(), open: createStore, passMs: (ms) => clock.advance(ms) }
   },
 })

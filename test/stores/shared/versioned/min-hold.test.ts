@@ -1,6 +1,6 @@
-// A key that stays taken after its holder has ended the lease, where expiry is observed: processes that live shorter
-// than the time, such as those of a scheduler, get the key when it is over, although none of them has watched it for so
-// long.
+// With `minHoldMs`, a key stays held for a while after its holder has finished. In a compare-and-set store, a process
+// normally has to observe a key for a full TTL before it takes over. A short-lived process, such as one that a
+// scheduler starts, must still get the key when the minimum hold ends.
 import { describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { memoryCapabilities } from '../../../../src/stores/memory/leases/store.js'
@@ -8,57 +8,66 @@ import { createVersionedStore } from '../../../../src/stores/shared/versioned/st
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
 
+const request = { key: 'k', claim: 'a', holder: 'a', ttlMs: 30_000 }
+/** What a client sends when its work finishes with 5 seconds of `minHoldMs` left. */
+const lastRenewal = { ...request, ttlMs: 5_000, last: true }
+
 function setUp() {
   const clock = new VirtualClock()
   const register = new VersionedRegister()
   const capabilities = { ...memoryCapabilities, clock: 'observed', fair: false } as const
   return {
     clock,
-    /** A process of its own, which has seen nothing yet. */
-    store: () => createVersionedStore({ name: 'register', capabilities, backend: register.connect(), clock }),
+    /** Each store stands for a new process, which has not observed any key yet. */
+    createStore: () => createVersionedStore({ name: 'register', capabilities, backend: register.connect(), clock }),
   }
 }
 
-describe('where expiry is observed', () => {
+describe('minHoldMs with observed expiry', () => {
   it.each([3_000, 60_000])(
-    'a job with minHoldMs %i runs again when the time is over, and not before',
+    'with minHoldMs %i, a new process can run the job again exactly when that time has passed',
     async (minHoldMs) => {
-      const { clock, store } = setUp()
-      const run = async () => {
-        const leases = createLeases({ store: store(), clock, minHoldMs })
+      const { clock, createStore } = setUp()
+      const tryJobInNewProcess = async () => {
+        const leases = createLeases({ store: createStore(), clock, minHoldMs })
         const { held } = await leases.tryHold('nightly', () => 42)
         await leases.close()
         return held
       }
-      expect(await run()).toBe(true)
+      expect(await tryJobInNewProcess()).toBe(true)
+
       await clock.advance(minHoldMs - 1)
-      expect(await run()).toBe(false)
+      expect(await tryJobInNewProcess()).toBe(false)
+
       await clock.advance(1)
-      expect(await run()).toBe(true)
+      expect(await tryJobInNewProcess()).toBe(true)
     },
   )
 
-  it('a process that watches gets in after the time at the latest, however its clock is set', async () => {
-    const { clock, store } = setUp()
-    const [one, other] = [store(), store()]
-    const mine = { key: 'k', claim: 'a', holder: 'a', ttlMs: 30_000 }
-    await one.acquire(mine)
-    await one.renew([{ ...mine, ttlMs: 5_000, last: true }])
-    expect(await other.inspect('k')).toMatchObject({ state: 'held', remainingMs: 5_000 })
+  it('a process that has observed a whole minimum hold sees the key as free, even if its clock is set back', async () => {
+    const { clock, createStore } = setUp()
+    const holder = createStore()
+    const observer = createStore()
+    await holder.acquire(request)
+    await holder.renew([lastRenewal])
+    expect(await observer.inspect('k')).toMatchObject({ state: 'held', remainingMs: 5_000 })
+
     clock.stepWall(-3_600_000)
     await clock.advance(5_000)
-    expect(await other.inspect('k')).toMatchObject({ state: 'free' })
+
+    expect(await observer.inspect('k')).toMatchObject({ state: 'free' })
   })
 
-  it('a withdrawal of another claim leaves the time as it was', async () => {
-    const { clock, store } = setUp()
-    const mine = { key: 'k', claim: 'a', holder: 'a', ttlMs: 30_000 }
-    await store().acquire(mine)
-    await store().renew([{ ...mine, ttlMs: 5_000, last: true }])
-    await store().withdraw('k', 'b')
+  it('withdrawing another claim does not change when the minimum hold ends', async () => {
+    const { clock, createStore } = setUp()
+    await createStore().acquire(request)
+    await createStore().renew([lastRenewal])
+
+    await createStore().withdraw('k', 'b')
+
     await clock.advance(4_999)
-    expect(await store().inspect('k')).toMatchObject({ state: 'held' })
+    expect(await createStore().inspect('k')).toMatchObject({ state: 'held' })
     await clock.advance(1)
-    expect(await store().inspect('k')).toMatchObject({ state: 'free' })
+    expect(await createStore().inspect('k')).toMatchObject({ state: 'free' })
   })
 })

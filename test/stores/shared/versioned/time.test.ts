@@ -1,4 +1,4 @@
-// The time that a call has, shared by all requests that it takes.
+// One call to a compare-and-set store can take several requests to its backend. They must all share the call's timeout.
 import { expect, it } from 'vitest'
 import { StoreError } from '../../../../src/index.js'
 import type { CallOptions } from '../../../../src/protocol/contract.js'
@@ -8,62 +8,69 @@ import { seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
 
 /**
- * A store over a register whose writes are applied, and answered by an error after `ms` of the time that they were
- * given.
+ * After `loseNextWriteResponse()`, the next write is applied, but rejects with an unknown outcome after `failAfterMs`.
+ * From that call on, `requests` lists the backend's requests with their timeouts, such as "read 200".
  */
-function unanswered(ms: (timeoutMs: number) => number) {
+function setUp({ failAfterMs }: { failAfterMs: (timeoutMs: number) => number }) {
   const clock = new VirtualClock()
-  const register = new VersionedRegister().connect()
-  const times: string[] = []
-  const note = (what: string, call?: CallOptions) => times.push(`${what} ${call?.timeoutMs}`)
-  let failing = false
+  const backend = new VersionedRegister().connect()
+  const requests: string[] = []
+  const logRequest = (method: string, call?: CallOptions) => requests.push(`${method} ${call?.timeoutMs}`)
+  let losesNextResponse = false
+
   const store = createVersionedStore({
     name: 'register',
     capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
     backend: {
-      ...register,
+      ...backend,
       read(key, call) {
-        note('read', call)
-        return register.read(key, call)
+        logRequest('read', call)
+        return backend.read(key, call)
       },
-      async write(key, record, over, kind, call) {
-        note('write', call)
-        const written = await register.write(key, record, over, kind, call)
-        if (!failing) return written
-        failing = false
-        await new Promise<void>((resolve) => clock.setTimer(ms(call?.timeoutMs ?? 0), resolve))
+      async write(key, record, previous, kind, call) {
+        logRequest('write', call)
+        const written = await backend.write(key, record, previous, kind, call)
+        if (!losesNextResponse) return written
+
+        losesNextResponse = false
+        await new Promise<void>((resolve) => clock.setTimer(failAfterMs(call?.timeoutMs ?? 0), resolve))
         throw new StoreError('no answer', { outcome: 'unknown' })
       },
     },
     clock,
     random: seededRandom(1),
   })
-  const fail = () => {
-    failing = true
-    times.length = 0
+
+  const loseNextWriteResponse = () => {
+    losesNextResponse = true
+    requests.length = 0
   }
-  return { clock, store, times, fail }
+  return { clock, store, requests, loseNextWriteResponse }
 }
 
-const mine = { key: 'k', claim: 'a', holder: 'a', ttlMs: 60_000 }
+const lease = { key: 'k', claim: 'a', holder: 'a', ttlMs: 60_000 }
 
-it('a write that took some of the time is read back within what is left', async () => {
-  const { clock, store, times, fail } = unanswered(() => 100)
-  await store.acquire(mine)
-  fail()
-  const renewing = store.renew([mine], { timeoutMs: 300 })
+it("after a write with an unknown outcome, the retry gets only the rest of the call's timeout", async () => {
+  const { clock, store, requests, loseNextWriteResponse } = setUp({ failAfterMs: () => 100 })
+  await store.acquire(lease)
+
+  loseNextWriteResponse()
+  const renewing = store.renew([lease], { timeoutMs: 300 })
   await clock.advance(100)
+
   expect(await renewing).toMatchObject([{ is: 'renewed' }])
-  expect(times).toEqual(['write 300', 'read 200', 'write 200'])
+  expect(requests).toEqual(['write 300', 'read 200', 'write 200'])
 })
 
-it('a write that took all of it is not read back, also when its timer fired a moment early: the outcome is unknown (G13)', async () => {
-  const { clock, store, times, fail } = unanswered((timeoutMs) => timeoutMs - 1)
-  await store.acquire(mine)
-  fail()
-  const renewing = store.renew([mine], { timeoutMs: 300 })
-  const refused = expect(renewing).rejects.toMatchObject({ outcome: 'unknown' })
+it('a write that times out, even 1 ms early, is not retried, and the outcome is unknown (G13)', async () => {
+  const { clock, store, requests, loseNextWriteResponse } = setUp({ failAfterMs: (timeoutMs) => timeoutMs - 1 })
+  await store.acquire(lease)
+
+  loseNextWriteResponse()
+  const renewing = store.renew([lease], { timeoutMs: 300 })
+  const rejected = expect(renewing).rejects.toMatchObject({ outcome: 'unknown' })
   await clock.advance(300)
-  await refused
-  expect(times).toEqual(['write 300'])
+
+  await rejected
+  expect(requests).toEqual(['write 300'])
 })

@@ -1,4 +1,5 @@
-// A process that waits for many keys at once: Node warns of a memory leak as soon as one signal has eleven listeners.
+// Node warns about a memory leak once an AbortSignal has eleven listeners. A process that waits for many keys
+// concurrently must not cause that warning.
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../../src/index.js'
 import { memoryCapabilities, memoryStore } from '../../../../src/stores/memory/index.js'
@@ -10,52 +11,56 @@ import { waitUntil } from '../../../servers/waiting.js'
 const KEYS = Array.from({ length: 30 }, (_, i) => `k${i}`)
 
 const warnings: Error[] = []
-const hear = (warning: Error) => void warnings.push(warning)
+const recordWarning = (warning: Error) => void warnings.push(warning)
 beforeEach(() => {
   warnings.length = 0
-  process.on('warning', hear)
+  process.on('warning', recordWarning)
 })
 afterEach(() => {
-  process.off('warning', hear)
+  process.off('warning', recordWarning)
 })
 
-function versionedStores(): LeaseStore[] {
+function createTwoVersionedStores(): LeaseStore[] {
   const register = new VersionedRegister()
   const capabilities = { ...memoryCapabilities, clock: 'observed', fair: false } as const
   return [0, 1].map(() => createVersionedStore({ name: 'register', capabilities, backend: register.connect() }))
 }
 
-function quorums(): LeaseStore[] {
+function createTwoQuorums(): LeaseStore[] {
   const nodes = [memoryStore(), memoryStore(), memoryStore()]
   return [0, 1].map(() => quorumStore(nodes, { closeStores: false }))
 }
 
 it.each([
-  ['a store of versioned records', versionedStores],
-  ['a quorum', quorums],
-])('30 keys that are waited for at once in %s print no warning, and close() ends every watch', async (_, make) => {
-  const [one, two] = make()
-  if (one === undefined || two === undefined) throw new Error('two processes')
-  let watches = 0
-  const counted: LeaseStore = {
-    ...two,
+  ['a compare-and-set store', createTwoVersionedStores],
+  ['a quorum', createTwoQuorums],
+])('waiting for 30 keys in %s prints no warning, and close() ends every watch', async (_, createStores) => {
+  const [holderStore, waiterStore] = createStores()
+  if (holderStore === undefined || waiterStore === undefined) throw new Error('two processes')
+  let openWatchCount = 0
+  const countingStore: LeaseStore = {
+    ...waiterStore,
     async *watch(key, options) {
-      watches++
+      openWatchCount++
       try {
-        yield* two.watch?.(key, options) as AsyncIterable<void>
+        yield* waiterStore.watch?.(key, options) as AsyncIterable<void>
       } finally {
-        watches--
+        openWatchCount--
       }
     },
   }
-  const [holder, waiter] = [createLeases({ store: one }), createLeases({ store: counted, closeStore: false })]
+  const holder = createLeases({ store: holderStore })
+  const waiter = createLeases({ store: countingStore, closeStore: false })
+
   const leases = await Promise.all(KEYS.map((key) => holder.acquire(key)))
   const waits = KEYS.map((key) => waiter.acquire(key, { waitMs: 60_000 }).catch((error: Error) => error))
-  await waitUntil('all watches', () => watches === KEYS.length)
-  await new Promise((resolve) => setImmediate(resolve)) // warnings are emitted in a later turn
+  await waitUntil('all watches', () => openWatchCount === KEYS.length)
+  await new Promise((resolve) => setImmediate(resolve)) // Node emits warnings asynchronously.
   expect(warnings).toEqual([])
-  await two.close()
-  await waitUntil('the end of all watches', () => watches === 0)
+
+  await waiterStore.close()
+  await waitUntil('the end of all watches', () => openWatchCount === 0)
+
   await waiter.close({ drainMs: 0 })
   await Promise.all(waits)
   await Promise.all(leases.map((lease) => lease.release()))

@@ -1,5 +1,8 @@
-// The wake-ups that Redis and Postgres push to waiters, in virtual time and without a server. The tests play the
-// connection for wake-ups: they fail subscriptions, deliver messages, and leave it half-open.
+// `PushedWatches` delivers the wake-ups that Redis and Postgres publish to waiters. These tests run in virtual time
+// with a fake connection, on which they fail subscriptions and deliver messages.
+//
+// The message `!a` wakes the claim `a`, and `*k` says that the key `k` is free. A probe is delivered only if the test
+// does so. Otherwise the connection counts as half-open, and is replaced within 10 seconds.
 import { describe, expect, it } from 'vitest'
 import {
   type PushEvents,
@@ -8,306 +11,388 @@ import {
 } from '../../../../src/stores/shared/watches/pushed-watches.js'
 import { seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 
-interface Connection {
+interface FakeConnection {
   readonly events: PushEvents
-  readonly subscribed: string[]
-  readonly unsubscribed: string[]
+  /** The channel of each attempt to subscribe, including those that failed. */
+  readonly subscribeCalls: string[]
+  readonly unsubscribeCalls: string[]
   closed: boolean
 }
 
-function setUp(more: Partial<PushedWatchesOptions> = {}) {
+/** A claim that is queued on the server listens on the channel "inbox". Any other listens on the channel of its key. */
+function setUp(options: Partial<PushedWatchesOptions> = {}) {
   const clock = new VirtualClock()
-  const connections: Connection[] = []
-  const watchedClaims: string[] = []
-  const probes: [string, string][] = []
-  const fail = { open: 0, subscribe: 0, probe: 0, why: new Error('reset') as Error }
+  const connections: FakeConnection[] = []
+  /** The claims that have asked the server for a `*key` message. */
+  const registeredClaims: string[] = []
+  const sentProbes: string[] = []
+  /** How many of the next calls of each kind fail. */
+  const failuresLeft = { open: 0, subscribe: 0, probe: 0 }
+  const connectionError = new Error('reset')
   /** Subscriptions wait for this promise while it is set. */
-  const hold = { subscribe: undefined as Promise<void> | undefined }
+  const gates = { subscribe: undefined as Promise<void> | undefined }
+
   const watches = new PushedWatches({
     clock,
     random: seededRandom(1),
     channelOf: (key, isQueued) => (isQueued ? 'inbox' : key),
-    ...more,
+    ...options,
     async open(events) {
-      if (fail.open-- > 0) throw fail.why
-      const connection: Connection = { events, subscribed: [], unsubscribed: [], closed: false }
+      if (failuresLeft.open-- > 0) throw connectionError
+      const connection: FakeConnection = { events, subscribeCalls: [], unsubscribeCalls: [], closed: false }
       connections.push(connection)
       return {
         async subscribe(channel) {
-          connection.subscribed.push(channel)
-          await hold.subscribe
-          if (fail.subscribe-- > 0) throw fail.why
+          connection.subscribeCalls.push(channel)
+          await gates.subscribe
+          if (failuresLeft.subscribe-- > 0) throw connectionError
         },
         async unsubscribe(channel) {
-          connection.unsubscribed.push(channel)
+          connection.unsubscribeCalls.push(channel)
         },
         close() {
           connection.closed = true
         },
       }
     },
-    async watchKey(_name, claim) {
-      watchedClaims.push(claim)
+    async watchKey(_key, claim) {
+      registeredClaims.push(claim)
     },
-    async probe(message, name) {
-      if (fail.probe-- > 0) throw fail.why
-      probes.push([name, message])
+    async probe(message) {
+      if (failuresLeft.probe-- > 0) throw connectionError
+      sentProbes.push(message)
     },
   })
-  /** Watches a key, and counts the wake-ups. */
-  const watch = (name: string, claim: string) => {
-    const ending = new AbortController()
-    const seen = { wakeUps: 0, ended: false, error: undefined as unknown, leave: () => ending.abort() }
+
+  /** Watches a key. The returned object counts the wake-ups, and shows how the watch has ended. */
+  const watch = (key: string, claim: string) => {
+    const controller = new AbortController()
+    const watcher = { wakeUps: 0, ended: false, error: undefined as unknown, abort: () => controller.abort() }
     const listen = async () => {
-      for await (const _ of watches.watch(name, claim, ending.signal)) seen.wakeUps++
+      for await (const _ of watches.watch(key, claim, controller.signal)) watcher.wakeUps++
     }
     listen().then(
       () => {
-        seen.ended = true
+        watcher.ended = true
       },
       (error: unknown) => {
-        seen.error = error
+        watcher.error = error
       },
     )
-    return seen
+    return watcher
   }
+
   /** Puts a claim in the queue of a key, as a refused acquire does. */
-  const queue = (name: string, claim: string) =>
+  const enqueue = (key: string, claim: string) =>
     watches.recordAcquire(
-      { key: name, claim, holder: 'h', ttlMs: 1, queue: { pollMs: 1 } },
+      { key, claim, holder: 'h', ttlMs: 1, queue: { pollMs: 1 } },
       { is: 'held', because: 'held', holder: 'other', token: 1, remainingMs: 1 },
       watches.generation,
     )
-  const last = () => connections.at(-1) as Connection
-  const hear = (message: string) => last().events.onMessage(message)
-  return { clock, connections, watchedClaims, probes, fail, hold, watches, watch, queue, last, hear }
+
+  const latestConnection = () => connections.at(-1) as FakeConnection
+  const deliver = (message: string) => latestConnection().events.onMessage(message)
+  const loseConnection = ({ reconnected }: { reconnected: boolean }) => latestConnection().events.onLost(reconnected)
+  return {
+    clock,
+    connections,
+    registeredClaims,
+    sentProbes,
+    failuresLeft,
+    gates,
+    watches,
+    watch,
+    enqueue,
+    latestConnection,
+    deliver,
+    loseConnection,
+  }
 }
 
-describe('a subscription', () => {
-  it('watches on one key share a subscription, and each checks the key when it is in place', async () => {
-    const { clock, watch, last, watchedClaims } = setUp()
-    const [a, b] = [watch('k', 'a'), watch('k', 'b')]
+describe('subscriptions', () => {
+  it('watchers of one key share a subscription, and each is registered and woken once it is in place', async () => {
+    const { clock, watch, latestConnection, registeredClaims } = setUp()
+
+    const watcherA = watch('k', 'a')
+    const watcherB = watch('k', 'b')
     await clock.settle()
-    expect(last().subscribed).toEqual(['k'])
-    expect(watchedClaims).toEqual(['a', 'b'])
-    expect([a.wakeUps, b.wakeUps]).toEqual([1, 1])
+    expect(latestConnection().subscribeCalls).toEqual(['k'])
+    expect(registeredClaims).toEqual(['a', 'b'])
+    expect(watcherA.wakeUps).toBe(1)
+    expect(watcherB.wakeUps).toBe(1)
+
     watch('k', 'c')
     await clock.settle()
-    expect(last().subscribed).toEqual(['k'])
-    expect(watchedClaims).toEqual(['a', 'b', 'c'])
+    expect(latestConnection().subscribeCalls).toEqual(['k'])
+    expect(registeredClaims).toEqual(['a', 'b', 'c'])
   })
 
-  it('a subscription that fails is tried again after growing delays', async () => {
-    const { clock, watch, last, fail } = setUp()
-    fail.subscribe = 4
-    const seen = watch('k', 'a')
+  it('a failed subscription is retried after growing delays, until it succeeds', async () => {
+    const { clock, watch, latestConnection, failuresLeft } = setUp()
+    failuresLeft.subscribe = 4
+    const watcher = watch('k', 'a')
     await clock.settle()
-    expect(last().subscribed).toHaveLength(1)
-    await clock.advance(20) // at least a half of 50
-    expect(last().subscribed).toHaveLength(1)
+    expect(latestConnection().subscribeCalls).toHaveLength(1)
+
+    // The first delay is 50 ms, which jitter shortens by at most half.
+    await clock.advance(20)
+    expect(latestConnection().subscribeCalls).toHaveLength(1)
     await clock.advance(30)
-    expect(last().subscribed).toHaveLength(2)
+    expect(latestConnection().subscribeCalls).toHaveLength(2)
+
     await clock.advance(2_000)
-    expect(last().subscribed).toHaveLength(5)
-    expect(seen.wakeUps).toBe(1)
+    expect(latestConnection().subscribeCalls).toHaveLength(5)
+    expect(watcher.wakeUps).toBe(1)
+
     await clock.advance(1_000)
-    expect(last().subscribed).toHaveLength(5)
+    expect(latestConnection().subscribeCalls).toHaveLength(5)
   })
 
-  it('when the connection cannot be opened, another one is opened', async () => {
-    const { clock, watch, connections, fail } = setUp()
-    fail.open = 2
-    const seen = watch('k', 'a')
+  it('a connection that fails to open is retried, and the watcher is then woken', async () => {
+    const { clock, watch, connections, failuresLeft } = setUp()
+    failuresLeft.open = 2
+
+    const watcher = watch('k', 'a')
     await clock.advance(1_000)
+
     expect(connections).toHaveLength(1)
-    expect(seen.wakeUps).toBe(1)
+    expect(watcher.wakeUps).toBe(1)
   })
 
-  it('a permanent error of a subscription ends the watch', async () => {
-    const { clock, watch, fail, last } = setUp({ permanentError: () => new Error('the ACL needs +subscribe') })
-    fail.subscribe = 1
-    const seen = watch('k', 'a')
+  it('a subscription that fails permanently is not retried, and the watch fails with its error', async () => {
+    const { clock, watch, failuresLeft, latestConnection } = setUp({
+      permanentError: () => new Error('the ACL needs +subscribe'),
+    })
+    failuresLeft.subscribe = 1
+
+    const watcher = watch('k', 'a')
     await clock.advance(60_000)
-    expect(String(seen.error)).toContain('the ACL needs')
-    expect(last().subscribed).toHaveLength(1)
+
+    expect(String(watcher.error)).toContain('the ACL needs')
+    expect(latestConnection().subscribeCalls).toHaveLength(1)
   })
 
-  it('a subscription that is confirmed on a replaced connection is made again on the new one', async () => {
-    const { clock, watch, connections, hold, last } = setUp()
-    const first = watch('k', 'a')
+  it('a subscription that is confirmed on a replaced connection is repeated on the new one', async () => {
+    const { clock, watch, connections, gates, latestConnection } = setUp()
+    const firstWatcher = watch('k', 'a')
     await clock.settle()
+
+    // Hold back the confirmation of a second subscription, until an unanswered probe has replaced the connection.
     let confirm = () => {}
-    hold.subscribe = new Promise((resolve) => {
+    gates.subscribe = new Promise((resolve) => {
       confirm = resolve
     })
-    const second = watch('other', 'b')
-    await clock.advance(10_000) // no probe was answered: another connection
-    hold.subscribe = undefined
+    const secondWatcher = watch('other', 'b')
+    await clock.advance(10_000)
+    gates.subscribe = undefined
     confirm()
     await clock.advance(1_000)
+
     expect(connections.length).toBeGreaterThan(1)
-    expect(last().subscribed).toContain('other')
-    expect([first.wakeUps > 1, second.wakeUps]).toEqual([true, 1])
+    expect(latestConnection().subscribeCalls).toContain('other')
+    expect(firstWatcher.wakeUps).toBeGreaterThan(1)
+    expect(secondWatcher.wakeUps).toBe(1)
   })
 
-  it('after a reconnection the subscription is made again, and the watcher is woken', async () => {
-    const { clock, watch, last } = setUp()
-    const seen = watch('k', 'a')
+  it('after the client has reconnected, the subscription is repeated and the watcher is woken again', async () => {
+    const { clock, watch, latestConnection, loseConnection } = setUp()
+    const watcher = watch('k', 'a')
     await clock.settle()
-    last().events.onLost(true)
+
+    loseConnection({ reconnected: true })
     await clock.settle()
-    expect(last().subscribed).toEqual(['k', 'k'])
-    expect(seen.wakeUps).toBe(2)
+
+    expect(latestConnection().subscribeCalls).toEqual(['k', 'k'])
+    expect(watcher.wakeUps).toBe(2)
   })
 })
 
-describe('a message', () => {
-  it('a message wakes the claim that it names, and "*" all watchers of its key', async () => {
-    const { clock, watch, queue, hear, watchedClaims } = setUp()
-    queue('k', 'a')
-    const [a, b] = [watch('k', 'a'), watch('k', 'b')]
+describe('messages', () => {
+  it('"!claim" wakes only that claim, and "*key" wakes all watchers of that key', async () => {
+    const { clock, watch, enqueue, deliver, registeredClaims } = setUp()
+    enqueue('k', 'a')
+    const queued = watch('k', 'a')
+    const unqueued = watch('k', 'b')
     await clock.settle()
-    const before = [a.wakeUps, b.wakeUps]
-    hear('!a')
+    const wakeUpsBefore = { queued: queued.wakeUps, unqueued: unqueued.wakeUps }
+
+    deliver('!a')
     await clock.settle()
-    expect([a.wakeUps, b.wakeUps]).toEqual([(before[0] ?? 0) + 1, before[1]])
-    watchedClaims.length = 0
-    hear('*k')
+    expect(queued.wakeUps).toBe(wakeUpsBefore.queued + 1)
+    expect(unqueued.wakeUps).toBe(wakeUpsBefore.unqueued)
+
+    // Only the claim that is not queued has to register again.
+    registeredClaims.length = 0
+    deliver('*k')
     await clock.settle()
-    expect(watchedClaims).toEqual(['b'])
-    expect(b.wakeUps).toBe((before[1] ?? 0) + 1)
-    hear('*elsewhere')
-    hear('what is this')
+    expect(registeredClaims).toEqual(['b'])
+    expect(unqueued.wakeUps).toBe(wakeUpsBefore.unqueued + 1)
+
+    deliver('*elsewhere')
+    deliver('what is this')
     await clock.settle()
-    expect(b.wakeUps).toBe((before[1] ?? 0) + 1)
+    expect(unqueued.wakeUps).toBe(wakeUpsBefore.unqueued + 1)
   })
 
-  it('a message for a claim that does not watch yet wakes it when it does', async () => {
-    const { clock, watch, queue, hear, last } = setUp()
-    queue('k', 'a')
+  it('a message that arrives before its claim watches wakes it later, unless the connection was lost', async () => {
+    const { clock, watch, enqueue, deliver, loseConnection } = setUp()
+    // `a` subscribes to the inbox first, because a new subscription would wake the later watchers anyway.
+    enqueue('k', 'a')
     watch('k', 'a')
     await clock.settle()
-    queue('k', 'b')
-    hear('!b')
-    const b = watch('k', 'b')
+
+    enqueue('k', 'b')
+    deliver('!b')
+    const watcherB = watch('k', 'b')
     await clock.settle()
-    expect(b.wakeUps).toBe(1)
-    queue('k', 'c')
-    hear('!c')
-    last().events.onLost(true)
+    expect(watcherB.wakeUps).toBe(1)
+
+    // `c` joins the queue again after the reconnection, so its earlier message no longer applies.
+    enqueue('k', 'c')
+    deliver('!c')
+    loseConnection({ reconnected: true })
     await clock.settle()
-    queue('k', 'c')
-    const c = watch('k', 'c')
+    enqueue('k', 'c')
+    const watcherC = watch('k', 'c')
     await clock.settle()
-    expect(c.wakeUps).toBe(0) // it joined the queue again after the reconnection, so the old message is void
+    expect(watcherC.wakeUps).toBe(0)
   })
 
   it('a message on a replaced connection is ignored', async () => {
-    const { clock, watch, queue, connections } = setUp()
-    queue('k', 'a')
-    const seen = watch('k', 'a')
+    const { clock, watch, enqueue, connections } = setUp()
+    enqueue('k', 'a')
+    const watcher = watch('k', 'a')
     await clock.settle()
-    await clock.advance(10_000) // half-open: no probe comes back
+    await clock.advance(10_000) // No probe comes back, so the connection is replaced.
     expect(connections.length).toBeGreaterThan(1)
-    const before = seen.wakeUps
+    const wakeUpsBefore = watcher.wakeUps
+
     connections[0]?.events.onMessage('!a')
     await clock.settle()
-    expect(seen.wakeUps).toBe(before)
+
+    expect(watcher.wakeUps).toBe(wakeUpsBefore)
   })
 
-  it('a claim that watched before it joined the queue is woken on the channel of its process', async () => {
-    const { clock, watch, queue, hear, last } = setUp()
-    const seen = watch('k', 'a')
+  it('a claim that joins the queue after its watch has started also listens on the inbox', async () => {
+    const { clock, watch, enqueue, deliver, latestConnection } = setUp()
+    const watcher = watch('k', 'a')
     await clock.settle()
-    queue('k', 'a')
+
+    enqueue('k', 'a')
     await clock.settle()
-    expect(last().subscribed).toEqual(['k', 'inbox'])
-    const before = seen.wakeUps
-    hear('!a')
+    expect(latestConnection().subscribeCalls).toEqual(['k', 'inbox'])
+
+    const wakeUpsBefore = watcher.wakeUps
+    deliver('!a')
     await clock.settle()
-    expect(seen.wakeUps).toBe(before + 1)
+    expect(watcher.wakeUps).toBe(wakeUpsBefore + 1)
   })
 })
 
 describe('the connection', () => {
-  it('the connection is probed every 5 s, and replaced when a probe does not come back', async () => {
-    const { clock, watch, connections, probes, fail, hear } = setUp()
+  it('the connection is probed every 5 s, and replaced if a probe is sent but does not come back', async () => {
+    const { clock, watch, connections, sentProbes, failuresLeft, deliver } = setUp()
     watch('k', 'a')
+
+    // Probes come back.
     await clock.advance(5_001)
-    expect(probes).toHaveLength(1)
-    hear(probes[0]?.[1] ?? '')
+    expect(sentProbes).toHaveLength(1)
+    deliver(sentProbes[0] ?? '')
     await clock.advance(5_000)
     expect(connections).toHaveLength(1)
-    hear(probes[1]?.[1] ?? '')
-    fail.probe = 3
+    deliver(sentProbes[1] ?? '')
+
+    // Probes cannot be sent, which says nothing about the connection that listens.
+    failuresLeft.probe = 3
     await clock.advance(15_000)
     expect(connections).toHaveLength(1)
-    fail.probe = 0
+
+    // Probes are sent, but do not come back.
+    failuresLeft.probe = 0
     await clock.advance(10_000)
     expect(connections.length).toBeGreaterThan(1)
     expect(connections[0]?.closed).toBe(true)
   })
 
-  it('a connection that does not reconnect by itself is replaced, and the watcher is woken', async () => {
-    const { clock, watch, last, connections } = setUp()
-    const seen = watch('k', 'a')
+  it('a lost connection that does not reconnect by itself is replaced, and the watcher is woken again', async () => {
+    const { clock, watch, loseConnection, connections } = setUp()
+    const watcher = watch('k', 'a')
     await clock.settle()
-    last().events.onLost(false)
-    await clock.advance(50)
-    expect([connections.map(({ closed }) => closed), seen.wakeUps]).toEqual([[true, false], 2])
+
+    loseConnection({ reconnected: false })
+    await clock.advance(50) // the longest delay before the first retry
+
+    expect(connections.map(({ closed }) => closed)).toEqual([true, false])
+    expect(watcher.wakeUps).toBe(2)
   })
 
-  it.each([false, true])('silence is an error only if nothing was ever received (received: %s)', async (received) => {
-    const silence = new Error('silence')
-    const { clock, watch, hear } = setUp({ silenceError: () => silence })
-    const seen = watch('k', 'a')
-    await clock.settle()
-    if (received) hear('!other')
-    await clock.advance(2_600)
-    expect(seen.error).toBe(received ? undefined : silence)
-  })
+  it.each([false, true])(
+    'a lost probe fails the watch with `silenceError` only if no message was ever received (received: %s)',
+    async (hasReceivedMessage) => {
+      const silenceError = new Error('silence')
+      const { clock, watch, deliver } = setUp({ silenceError: () => silenceError })
+      const watcher = watch('k', 'a')
+      await clock.settle()
 
-  it('a channel is closed 10 s after its last watcher has left, and the connection with the last channel', async () => {
-    const { clock, watch, last, hear, probes, connections } = setUp()
-    const [a, b] = [watch('k', 'a'), watch('other', 'b')]
+      if (hasReceivedMessage) deliver('!other')
+      await clock.advance(2_600) // The new subscription was probed immediately, and probes are checked every 2.5 s.
+
+      expect(watcher.error).toBe(hasReceivedMessage ? undefined : silenceError)
+    },
+  )
+
+  it('a channel is unsubscribed after 10 s without watchers, and the connection closes with the last one', async () => {
+    const { clock, watch, latestConnection, deliver, sentProbes, connections } = setUp()
+    const firstWatcher = watch('k', 'a')
+    const secondWatcher = watch('other', 'b')
     await clock.settle()
-    const answer = async (forMs: number) => {
-      for (let ms = 0; ms < forMs; ms += 500) {
+    const advanceAndDeliverProbes = async (durationMs: number) => {
+      for (let elapsedMs = 0; elapsedMs < durationMs; elapsedMs += 500) {
         await clock.advance(500)
-        for (const [, message] of probes.splice(0)) hear(message)
+        for (const probe of sentProbes.splice(0)) deliver(probe)
       }
     }
-    a.leave()
-    await answer(9_000)
-    expect(last().unsubscribed).toEqual([])
-    await answer(5_000)
-    expect(last().unsubscribed).toEqual(['k'])
-    b.leave()
-    await answer(14_000)
-    expect(last().closed).toBe(true)
+
+    // Idle channels are checked every 2.5 s, so one can stay for a little more than 10 s.
+    firstWatcher.abort()
+    await advanceAndDeliverProbes(9_000)
+    expect(latestConnection().unsubscribeCalls).toEqual([])
+    await advanceAndDeliverProbes(5_000)
+    expect(latestConnection().unsubscribeCalls).toEqual(['k'])
+
+    secondWatcher.abort()
+    await advanceAndDeliverProbes(14_000)
+    expect(latestConnection().closed).toBe(true)
     expect(connections).toHaveLength(1)
     expect(clock.pending).toBe(0)
   })
 
-  it('close ends the connection, its watches and later ones', async () => {
-    const { clock, watch, watches, last } = setUp()
-    const before = watch('k', 'a')
+  it('close() closes the connection, and ends both open watches and later ones', async () => {
+    const { clock, watch, watches, latestConnection } = setUp()
+    const earlierWatcher = watch('k', 'a')
     await clock.settle()
+
     watches.close()
-    const after = watch('k', 'b')
+    const laterWatcher = watch('k', 'b')
     await clock.settle()
-    expect([before.ended, after.ended, last().closed, clock.pending]).toEqual([true, true, true, 0])
-    expect(last().subscribed).toEqual(['k'])
+
+    expect(earlierWatcher.ended).toBe(true)
+    expect(laterWatcher.ended).toBe(true)
+    expect(latestConnection().closed).toBe(true)
+    expect(clock.pending).toBe(0)
+    expect(latestConnection().subscribeCalls).toEqual(['k'])
   })
 })
 
-it('of more than 20,000 queued claims the oldest is forgotten, and listens on the channel of its key', async () => {
-  const { clock, watch, queue, last } = setUp()
-  for (let i = 0; i <= 20_000; i++) queue('k', `${i}`)
+it('with more than 20,000 queued claims, the oldest is evicted and listens on the channel of its key', async () => {
+  const { clock, watch, enqueue, latestConnection } = setUp()
+  for (let i = 0; i <= 20_000; i++) enqueue('k', `${i}`)
+
   watch('k', '1')
   await clock.settle()
-  expect(last().subscribed).toEqual(['inbox'])
+  expect(latestConnection().subscribeCalls).toEqual(['inbox'])
+
   watch('k', '0')
   await clock.settle()
-  expect(last().subscribed).toEqual(['inbox', 'k'])
+  expect(latestConnection().subscribeCalls).toEqual(['inbox', 'k'])
 })

@@ -1,4 +1,5 @@
-// Watches end with their own signal and with the store, and leave nothing behind in a signal that lives on.
+// A watch must end when its signal aborts or its store closes. It must leave no listener on the signal, which may live
+// much longer.
 import { expect, it } from 'vitest'
 import { type MemoryStore, memoryCapabilities, memoryStore } from '../../../../src/stores/memory/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
@@ -8,9 +9,9 @@ import { VersionedRegister } from '../../../../src/testing/versioned-register.js
 import { countAbortListeners } from './signals.js'
 
 const clock = new VirtualClock()
-const memory = (): MemoryStore => memoryStore({ clock })
-const stores = {
-  observed: () =>
+const createNode = (): MemoryStore => memoryStore({ clock })
+const storeFactories = {
+  'compare-and-set': () =>
     createVersionedStore({
       name: 'register',
       capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
@@ -18,48 +19,60 @@ const stores = {
       clock,
       random: seededRandom(1),
     }),
-  quorum: () => quorumStore([memory(), memory(), memory()], { clock }),
+  quorum: () => quorumStore([createNode(), createNode(), createNode()], { clock }),
 }
 
-it('the test helper counts listeners and derived signals', () => {
+it('countAbortListeners counts both listeners and derived signals', () => {
   const { signal } = new AbortController()
   // Node 24 links a derived signal to its sources only once it has a listener.
   AbortSignal.any([signal, new AbortController().signal]).addEventListener('abort', () => {})
   signal.addEventListener('abort', () => {})
+
   expect(countAbortListeners(signal)).toBe(2)
 })
 
-it.each(Object.entries(stores))('%s: a watch that has ended leaves no listener on its signal', async (_, open) => {
-  const store = open()
-  const { signal } = new AbortController()
-  for (let i = 0; i < 10; i++) {
-    // The key is free: there is a wake-up at once, or none at all.
-    await store.acquire({ key: 'k', claim: `holder ${i}`, holder: 'h', ttlMs: 1_000 })
-    const watching = store.watch?.('k', { claim: `waiter ${i}`, signal })[Symbol.asyncIterator]()
-    const next = watching?.next()
-    await store.withdraw('k', `holder ${i}`)
-    await clock.advance(100)
-    expect(await next).toMatchObject({ done: false })
-    await watching?.return?.()
-  }
-  expect(countAbortListeners(signal)).toBe(0)
-  await store.close()
-})
+it.each(Object.entries(storeFactories))(
+  'on the %s store, a finished watch leaves no listener on its signal',
+  async (_, createStore) => {
+    const store = createStore()
+    const { signal } = new AbortController()
 
-it.each(Object.entries(stores))('%s: a watch ends with its signal, and with the store', async (_, open) => {
-  for (const how of ['signal', 'store']) {
-    const store = open()
-    await store.acquire({ key: 'k', claim: 'holder', holder: 'h', ttlMs: 100_000 })
-    const ending = new AbortController()
-    const watching = (async () => {
-      for await (const _ of store.watch?.('k', { claim: 'waiter', signal: ending.signal }) ?? []);
-    })()
-    await clock.advance(100)
-    if (how === 'signal') ending.abort()
-    else await store.close()
-    await clock.advance(100)
-    await watching
-    expect(countAbortListeners(ending.signal)).toBe(0)
+    for (let i = 0; i < 10; i++) {
+      // On a key that is already free, a watch gets a wake-up either immediately or never. So the key starts out held.
+      await store.acquire({ key: 'k', claim: `holder ${i}`, holder: 'h', ttlMs: 1_000 })
+      const watch = store.watch?.('k', { claim: `waiter ${i}`, signal })[Symbol.asyncIterator]()
+      const wakeUp = watch?.next()
+
+      await store.withdraw('k', `holder ${i}`)
+      await clock.advance(100)
+      expect(await wakeUp).toMatchObject({ done: false })
+      await watch?.return?.()
+    }
+
+    expect(countAbortListeners(signal)).toBe(0)
     await store.close()
-  }
-})
+  },
+)
+
+it.each(Object.entries(storeFactories))(
+  'on the %s store, a watch ends on an abort and on close()',
+  async (_, createStore) => {
+    for (const endedBy of ['signal', 'store']) {
+      const store = createStore()
+      await store.acquire({ key: 'k', claim: 'holder', holder: 'h', ttlMs: 100_000 })
+      const controller = new AbortController()
+      const watching = (async () => {
+        for await (const _ of store.watch?.('k', { claim: 'waiter', signal: controller.signal }) ?? []);
+      })()
+      await clock.advance(100)
+
+      if (endedBy === 'signal') controller.abort()
+      else await store.close()
+      await clock.advance(100)
+
+      await watching
+      expect(countAbortListeners(controller.signal)).toBe(0)
+      await store.close()
+    }
+  },
+)
