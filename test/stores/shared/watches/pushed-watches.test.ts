@@ -140,7 +140,10 @@ describe('subscriptions', () => {
     await clock.advance(30)
     expect(latestConnection().subscribeCalls).toHaveLength(2)
 
-    await clock.advance(2_000)
+    // The delay doubles each time, so the fifth attempt comes after 375 ms at the earliest (25 + 50 + 100 + 200).
+    await clock.advance(300)
+    expect(latestConnection().subscribeCalls.length).toBeLessThan(5)
+    await clock.advance(1_700)
     expect(latestConnection().subscribeCalls).toHaveLength(5)
     expect(watcher.wakeUps).toBe(1)
 
@@ -226,6 +229,7 @@ describe('messages', () => {
     deliver('*k')
     await clock.settle()
     expect(registeredClaims).toEqual(['b'])
+    expect(queued.wakeUps).toBe(wakeUpsBefore.queued + 2)
     expect(unqueued.wakeUps).toBe(wakeUpsBefore.unqueued + 1)
 
     deliver('*elsewhere')
