@@ -1,4 +1,5 @@
-// The Redis clients that the store is tested with.
+// The Redis clients that the stores are tested with: two major versions each of ioredis and node-redis, behind one
+// interface.
 import { Cluster as Cluster6, Redis as Redis6 } from 'ioredis'
 import { Cluster as Cluster5, Redis as Redis5 } from 'ioredis5'
 import * as nodeRedis6 from 'redis'
@@ -6,15 +7,15 @@ import * as nodeRedis5 from 'redis5'
 import type { RedisClient } from '../../../src/stores/redis/index.js'
 import type { RedisCluster, RedisReplication } from '../../servers/redis.js'
 
-/** A connected client. */
 export interface ConnectedClient {
   readonly client: RedisClient
   close(): Promise<void> | void
 }
 
+/** One version of a client library. Its connecting methods return clients whose error events are ignored. */
 export interface ClientKind {
   readonly name: string
-  /** New clients, without listeners and not awaited. */
+  /** Creates clients without adding listeners or waiting for a connection, as `redisConnection` expects. */
   readonly create: {
     standalone(port: number, options?: object): RedisClient
     cluster(cluster: Pick<RedisCluster, 'ports'>, options?: object): RedisClient
@@ -24,40 +25,40 @@ export interface ClientKind {
   cluster(cluster: Pick<RedisCluster, 'ports'>): Promise<ConnectedClient>
   sentinel(replication: RedisReplication): Promise<ConnectedClient>
   /**
-   * Sends the connection for wake-ups to another port, in a Cluster and through Sentinel to one for each node.
-   * `received` is called for each message on it.
+   * Routes the Pub/Sub connection, which delivers wake-ups, to another port. For a Cluster or Sentinel, pass a map from
+   * each node's port to its replacement. `onMessage` is called for each message on that connection.
    */
-  routeWakeUpsThrough(client: RedisClient, port: number | ReadonlyMap<number, number>, received?: () => void): void
+  routeWakeUpsThrough(client: RedisClient, port: number | ReadonlyMap<number, number>, onMessage?: () => void): void
 }
 
-const quiet = () => {}
+const noop = () => {}
 const host = '127.0.0.1'
 
-/** Other addresses for the nodes of a Cluster, in the form of both drivers. */
-const addresses = (ports: ReadonlyMap<number, number>) =>
-  Object.fromEntries([...ports].map(([port, other]) => [`${host}:${port}`, { host, port: other }]))
+/** Converts a map of ports to the format of `natMap` in ioredis and `nodeAddressMap` in node-redis. */
+const toAddressMap = (ports: ReadonlyMap<number, number>) =>
+  Object.fromEntries([...ports].map(([port, newPort]) => [`${host}:${port}`, { host, port: newPort }]))
 
-/** Makes `duplicate` of a client use other arguments, and passes what it makes to `look`. */
-function duplicateWith<Made>(
+/** Patches `client.duplicate`, with which a store opens its Pub/Sub connection. */
+function interceptDuplicate<Duplicate>(
   client: RedisClient,
-  more: (given: unknown[]) => unknown[],
-  inspect: (made: Made) => void,
+  rewriteArgs: (args: unknown[]) => unknown[],
+  onDuplicate: (duplicate: Duplicate) => void,
 ): void {
-  const able = client as unknown as { duplicate(...options: unknown[]): Made }
-  const duplicate = able.duplicate.bind(able)
-  able.duplicate = (...given) => {
-    const made = duplicate(...more(given))
-    inspect(made)
-    return made
+  const patchable = client as unknown as { duplicate(...options: unknown[]): Duplicate }
+  const createDuplicate = patchable.duplicate.bind(patchable)
+  patchable.duplicate = (...args) => {
+    const duplicate = createDuplicate(...rewriteArgs(args))
+    onDuplicate(duplicate)
+    return duplicate
   }
 }
 
-type Primary = RedisClient & { readonly options?: { readonly socket?: { readonly port?: number } } }
-type Execute = (readonly: boolean, work: (primary: Primary) => unknown) => Promise<unknown>
+type PrimaryClient = RedisClient & { readonly options?: { readonly socket?: { readonly port?: number } } }
+type SentinelExecute = (readonly: boolean, work: (primary: PrimaryClient) => unknown) => Promise<unknown>
 
 type Subscribe = (channel: string, listener: (...message: string[]) => void) => Promise<unknown>
 
-const ioredis = (name: string, Redis: typeof Redis6, Cluster: typeof Cluster6): ClientKind => ({
+const ioredisKind = (name: string, Redis: typeof Redis6, Cluster: typeof Cluster6): ClientKind => ({
   name,
   create: {
     standalone: (port, options) => new Redis({ host, port, ...options }),
@@ -71,33 +72,34 @@ const ioredis = (name: string, Redis: typeof Redis6, Cluster: typeof Cluster6): 
   },
   async standalone(port, user) {
     const client = new Redis({ host, port, ...user })
-    client.on('error', quiet)
+    client.on('error', noop)
     return { client, close: () => client.disconnect() }
   },
   async cluster({ ports }) {
     const client = new Cluster(ports.map((port) => ({ host, port })))
-    client.on('error', quiet)
+    client.on('error', noop)
     return { client, close: () => client.disconnect() }
   },
   async sentinel({ name: group, sentinelPorts }) {
     const client = new Redis({ sentinels: sentinelPorts.map((port) => ({ host, port })), name: group })
-    client.on('error', quiet)
+    client.on('error', noop)
     return { client, close: () => client.disconnect() }
   },
-  routeWakeUpsThrough(client, port, received = quiet) {
-    const more = ([first, second]: unknown[]): unknown[] =>
+  routeWakeUpsThrough(client, port, onMessage = noop) {
+    // The options are the second argument of a Cluster's `duplicate`, and otherwise the first.
+    const addRoute = ([first, second]: unknown[]): unknown[] =>
       typeof port === 'number'
         ? [{ ...(first as object), port }]
         : 'isCluster' in client && client.isCluster
-          ? [first, { ...(second as object), natMap: addresses(port) }]
-          : [{ ...(first as object), natMap: addresses(port) }]
-    duplicateWith<InstanceType<typeof Redis6>>(client, more, (made) => {
-      made.on('message', received).on('smessage' as 'message', received)
+          ? [first, { ...(second as object), natMap: toAddressMap(port) }]
+          : [{ ...(first as object), natMap: toAddressMap(port) }]
+    interceptDuplicate<InstanceType<typeof Redis6>>(client, addRoute, (duplicate) => {
+      duplicate.on('message', onMessage).on('smessage' as 'message', onMessage)
     })
   },
 })
 
-const nodeRedis = (name: string, driver: typeof nodeRedis6): ClientKind => ({
+const nodeRedisKind = (name: string, driver: typeof nodeRedis6): ClientKind => ({
   name,
   create: {
     standalone: (port, options) => driver.createClient({ url: `redis://${host}:${port}`, ...options }),
@@ -111,13 +113,13 @@ const nodeRedis = (name: string, driver: typeof nodeRedis6): ClientKind => ({
   },
   async standalone(port, user) {
     const client = driver.createClient({ ...user, socket: { host, port } })
-    client.on('error', quiet)
+    client.on('error', noop)
     await client.connect()
     return { client, close: () => client.destroy() }
   },
   async cluster({ ports }) {
     const client = driver.createCluster({ rootNodes: ports.map((port) => ({ socket: { host, port } })) })
-    client.on('error', quiet)
+    client.on('error', noop)
     await client.connect()
     return { client, close: () => client.destroy() }
   },
@@ -127,44 +129,45 @@ const nodeRedis = (name: string, driver: typeof nodeRedis6): ClientKind => ({
       sentinelRootNodes: sentinelPorts.map((port) => ({ host, port })),
       scanInterval: 200,
     })
-    client.on('error', quiet)
+    client.on('error', noop)
     await client.connect()
     return { client, close: () => client.destroy() }
   },
-  routeWakeUpsThrough(client, port, received = quiet) {
+  routeWakeUpsThrough(client, port, onMessage = noop) {
     if ('getMasterNode' in client && typeof port !== 'number') {
-      // Through Sentinel the store duplicates the client of the primary.
-      const sentinel = client as unknown as { _execute: Execute }
+      // With Sentinel, the store duplicates the client of the primary.
+      const sentinel = client as unknown as { _execute: SentinelExecute }
       const execute = sentinel._execute.bind(sentinel)
       sentinel._execute = (readonly, work) =>
         execute(readonly, (primary) => {
           const nodePort = primary.options?.socket?.port ?? 0
-          this.routeWakeUpsThrough(primary, port.get(nodePort) ?? nodePort, received)
+          this.routeWakeUpsThrough(primary, port.get(nodePort) ?? nodePort, onMessage)
           return work(primary)
         })
       return
     }
-    const other = typeof port === 'number' ? { socket: { host, port } } : { nodeAddressMap: addresses(port) }
-    const more = ([given]: unknown[]) => [{ ...(given as object | undefined), ...other }]
-    duplicateWith<{ subscribe: Subscribe; sSubscribe: Subscribe }>(client, more, (made) => {
-      const through =
+
+    const route = typeof port === 'number' ? { socket: { host, port } } : { nodeAddressMap: toAddressMap(port) }
+    const addRoute = ([options]: unknown[]) => [{ ...(options as object | undefined), ...route }]
+    interceptDuplicate<{ subscribe: Subscribe; sSubscribe: Subscribe }>(client, addRoute, (duplicate) => {
+      const reportingMessages =
         (subscribe: Subscribe): Subscribe =>
         (channel, listener) =>
           subscribe(channel, (...message) => {
-            received()
+            onMessage()
             listener(...message)
           })
-      made.subscribe = through(made.subscribe.bind(made))
-      made.sSubscribe = through(made.sSubscribe.bind(made))
+      duplicate.subscribe = reportingMessages(duplicate.subscribe.bind(duplicate))
+      duplicate.sSubscribe = reportingMessages(duplicate.sSubscribe.bind(duplicate))
     })
   },
 })
 
 export const clientKinds: readonly ClientKind[] = [
-  ioredis('ioredis 6', Redis6, Cluster6),
-  ioredis('ioredis 5', Redis5 as unknown as typeof Redis6, Cluster5 as unknown as typeof Cluster6),
-  nodeRedis('node-redis 6', nodeRedis6),
-  nodeRedis('node-redis 5', nodeRedis5 as unknown as typeof nodeRedis6),
+  ioredisKind('ioredis 6', Redis6, Cluster6),
+  ioredisKind('ioredis 5', Redis5 as unknown as typeof Redis6, Cluster5 as unknown as typeof Cluster6),
+  nodeRedisKind('node-redis 6', nodeRedis6),
+  nodeRedisKind('node-redis 5', nodeRedis5 as unknown as typeof nodeRedis6),
 ]
 
 export function getClientKind(name: string): ClientKind {
@@ -174,17 +177,17 @@ export function getClientKind(name: string): ClientKind {
 }
 
 /**
- * A client that sends each command twice and gives the second answer, as after a connection that broke before the
- * first.
+ * Connects a client that sends each command twice and returns the second response. A real client does this if its
+ * connection breaks before the first response arrives.
  */
 export async function connectRepeatingClient(port: number): Promise<ConnectedClient> {
-  const client = new Redis6({ host, port }).on('error', quiet)
+  const client = new Redis6({ host, port }).on('error', noop)
   const repeating: RedisClient = {
     status: client.status,
     options: client.options,
     duplicate: (override?: object) => client.duplicate(override),
     async call(name, ...args) {
-      await client.call(name, ...args).catch(quiet)
+      await client.call(name, ...args).catch(noop)
       return await client.call(name, ...args)
     },
   }

@@ -16,7 +16,8 @@ export function defineConformanceTests<Servers extends { stop(): Promise<void> }
   describe.concurrent(name, () => {
     let servers: Servers
     let connected: ConnectedClient
-    let prefixes = 0
+    let caseCount = 0
+
     beforeAll(async () => {
       servers = await start()
       connected = await connect(servers)
@@ -25,10 +26,12 @@ export function defineConformanceTests<Servers extends { stop(): Promise<void> }
       await connected?.close()
       await servers?.stop()
     })
+
     defineServerConformanceTests({
       name,
       create() {
-        const prefix = `case ${prefixes++}:` // since prune() forgets all keys of a store
+        // `prune` covers all keys of a store, so cases must not share a prefix.
+        const prefix = `case ${caseCount++}:`
         const store = redisStore(connected.client, { prefix })
         return {
           store,

@@ -1,5 +1,4 @@
-// Shared by the tests of the Redis store: a server with clients of each kind, and requests for leases.
-
+// Helpers for the tests of the Redis stores: a fixture with a server and its clients, and requests for leases.
 import { afterAll, beforeAll, expect } from 'vitest'
 import { systemClock } from '../../../src/core/clock.js'
 import { withTimeLimit } from '../../../src/core/time-limit.js'
@@ -13,11 +12,11 @@ import { type ClientKind, type ConnectedClient, getClientKind } from './clients.
 
 export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
-let names = 0
+let nameCount = 0
 /** A name that no other test of this process uses. */
-export const uniqueName = (what = 'key') => `${what}-${++names}`
+export const uniqueName = (prefix = 'key') => `${prefix}-${++nameCount}`
 
-/** Acquires a new key with a short ttl. If a quorum answers too late for that ttl, another key is taken. */
+/** Acquires a new key with a short TTL. If a quorum responds too late for that TTL, it retries with another key. */
 export const acquireShortLease = (store: LeaseStore, claim: string, ttlMs: number) =>
   waitUntil('a grant within its ttl', async () => {
     const key = uniqueName()
@@ -26,42 +25,45 @@ export const acquireShortLease = (store: LeaseStore, claim: string, ttlMs: numbe
   })
 
 /**
- * Puts a claim in the queue of a key that another holds, by a store of its own. It asks for the key again when it is
- * woken, and never by itself: when a wake-up is lost, `token` stays pending until the test times out.
+ * Queues a claim for a key that is already held, through a separate store. The waiter retries only after a wake-up and
+ * never polls, so if a wake-up is lost, `token` stays pending until the test times out.
  */
-export async function waitInQueue(client: RedisClient, key: string, claim: string, storeOf = redisStore) {
-  const store = storeOf(client)
-  const asks = makeAcquireRequest(key, claim, { queue: { pollMs: HOUR_MS } })
-  const first = await store.acquire(asks)
-  if (first.is !== 'held') throw new Error(`not held by another: ${JSON.stringify(first)}`)
+export async function waitInQueue(client: RedisClient, key: string, claim: string, createStore = redisStore) {
+  const store = createStore(client)
+  const request = makeAcquireRequest(key, claim, { queue: { pollMs: HOUR_MS } })
+  const firstAnswer = await store.acquire(request)
+  if (firstAnswer.is !== 'held') throw new Error(`not held by another: ${JSON.stringify(firstAnswer)}`)
+
   const wakeUps = store.watch(key, { claim, signal: new AbortController().signal })[Symbol.asyncIterator]()
-  await wakeUps.next() // comes as soon as the subscription is in place
-  // Like the client, the waiter repeats a request that is stuck on its way to a dead server.
-  const ask = () => withTimeLimit(systemClock, { ms: 5_000 }, () => store.acquire(asks))
-  const wait = async (): Promise<number | undefined> => {
+  await wakeUps.next() // The first wake-up arrives as soon as the subscription is in place.
+
+  // Like the lease client, the waiter retries a request that is stuck on its way to a dead server.
+  const acquireWithTimeout = () => withTimeLimit(systemClock, { ms: 5_000 }, () => store.acquire(request))
+  const waitForToken = async (): Promise<number | undefined> => {
     while (!(await wakeUps.next()).done) {
-      const answer = await waitUntil('an answer', () => ask().catch(() => undefined))
+      const answer = await waitUntil('an answer', () => acquireWithTimeout().catch(() => undefined))
       if (answer.is === 'granted') return answer.token
     }
     return undefined
   }
-  const token = wait()
-  token.catch(() => {}) // a test may end before the key is free
+
+  const token = waitForToken()
+  token.catch(() => {}) // A test may end before the key is free.
   return { token, close: () => store.close() }
 }
 
-/** A server for the tests of one `describe`, and what they open on it. All of it is closed afterwards. */
+/** A server for one file or `describe`. The clients, stores and proxies that it opens are closed after the suite. */
 export class RedisFixture {
   #server: RedisServer | undefined
-  readonly #closing: (() => unknown)[] = []
+  readonly #cleanups: (() => unknown)[] = []
 
   static forSuite(...args: string[]): RedisFixture {
-    const bench = new RedisFixture()
+    const fixture = new RedisFixture()
     beforeAll(async () => {
-      bench.#server = await RedisServer.start(...args)
+      fixture.#server = await RedisServer.start(...args)
     })
-    afterAll(() => bench.close())
-    return bench
+    afterAll(() => fixture.close())
+    return fixture
   }
 
   get server(): RedisServer {
@@ -73,10 +75,9 @@ export class RedisFixture {
     return this.server.port
   }
 
-  /** Closes something after the tests. */
-  closeAfterSuite<T extends { close(): unknown }>(thing: T): T {
-    this.#closing.push(() => thing.close())
-    return thing
+  closeAfterSuite<T extends { close(): unknown }>(resource: T): T {
+    this.#cleanups.push(() => resource.close())
+    return resource
   }
 
   async connect(kind: ClientKind = getClientKind('ioredis 6'), port = this.port): Promise<ConnectedClient['client']> {
@@ -92,12 +93,15 @@ export class RedisFixture {
   }
 
   async close(): Promise<void> {
-    for (const close of this.#closing.reverse()) await close()
+    for (const close of this.#cleanups.reverse()) await close()
     await this.#server?.stop()
   }
 }
 
-/** The error for a command that a script may not run. On Redis 6, it can lack the advice, and quotes the server. */
+/**
+ * Matches the error for a script that calls a command which the ACL forbids. On Redis 6, that error may be missing
+ * Holdfast's advice, so the server's own message is matched.
+ */
 export const makeScriptAclErrorMatcher = async () => ({
   outcome: 'none',
   message: expect.stringMatching(

@@ -1,7 +1,7 @@
 // Chooses the clients for the tests of Cluster and Sentinel.
 import { type ClientKind, clientKinds } from './clients.js'
 
-/** The clients for the long tests on a Cluster or through Sentinel. The older versions join them in a soak run. */
+/** These tests are slow, so they use only version 6 of each library. A soak run adds the older versions. */
 export const topologyClientKinds: readonly ClientKind[] = clientKinds.filter(
   ({ name }) => name.endsWith(' 6') || process.env.HOLDFAST_SOAK === '1',
 )

@@ -1,4 +1,5 @@
-// The tests of Clusters, Sentinel and replicas again, on Valkey. The full run has only driver/valkey.test.ts.
+// In a soak run, repeats the tests of Cluster, Sentinel and replicas on Valkey. The full run covers Valkey only with
+// driver/valkey.test.ts.
 import { describe } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
 import { useValkey } from '../../servers/redis.js'
@@ -6,11 +7,11 @@ import { useValkey } from '../../servers/redis.js'
 useValkey()
 
 const SUITES = {
-  'one address': () => import('./driver/clustered-address.test.js'),
+  'a Cluster behind one address': () => import('./driver/clustered-address.test.js'),
   topologies: () => import('./leases/topologies.test.js'),
   'conformance in a Cluster': () => import('./leases/conformance-cluster.test.js'),
   'conformance through Sentinel': () => import('./leases/conformance-sentinel.test.js'),
   reconnecting: () => import('./driver/reconnecting.test.js'),
 }
 
-describe.runIf(SOAK).each(Object.entries(SUITES))('on Valkey: %s', async (_, load) => void (await load()))
+describe.runIf(SOAK).each(Object.entries(SUITES))('on Valkey: %s', async (_, importSuite) => void (await importSuite()))

@@ -1,4 +1,5 @@
-// The status checks of the cache after a failover or a reconnect, on real servers. Time is virtual.
+// A failover can lose invalidations. To notice that, a cache checks the status of its store for 30 seconds after each
+// invalidation, and from then on after each disconnect. These tests use real servers and a virtual clock.
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
@@ -24,49 +25,64 @@ import {
 import { waitUntil } from '../../../servers/waiting.js'
 import { clientKinds, getClientKind } from '../clients.js'
 
-let old: RedisServer
-let promoted: RedisServer
+/** These two servers do not replicate, so `newPrimary` misses every invalidation, as in a network partition. */
+let oldPrimary: RedisServer
+let newPrimary: RedisServer
 let cluster: RedisCluster
 
 beforeAll(async () => {
-  ;[old, promoted, cluster] = await Promise.all([RedisServer.start(), RedisServer.start(), RedisCluster.start()])
+  ;[oldPrimary, newPrimary, cluster] = await Promise.all([
+    RedisServer.start(),
+    RedisServer.start(),
+    RedisCluster.start(),
+  ])
 })
-afterAll(() => Promise.all([old, promoted, cluster].map((servers) => servers?.stop())))
+afterAll(() => Promise.all([oldPrimary, newPrimary, cluster].map((servers) => servers?.stop())))
 
-/** Opens a cache with the test's own prefix. */
-function open({ client, close }: { client: RedisClient | RedisConnection; close(): Promise<void> | void }) {
+/**
+ * Opens a cache with its own clock, which stands for one process. Its prefix is the first 100 characters of the test's
+ * title, so those must differ between tests.
+ */
+function openProcess({ client, close }: { client: RedisClient | RedisConnection; close(): Promise<void> | void }) {
   onTestFinished(close)
   const clock = new VirtualClock()
   const store = redisCacheStore(client, {
     prefix: expect.getState().currentTestName?.slice(0, 100) ?? '',
   }) as CacheBackend
-  const status = vi.spyOn(store, 'status')
+  const statusSpy = vi.spyOn(store, 'status')
+
   /** Lets one status check become due, and waits for its response. */
-  const tick = async (): Promise<void> => {
+  const advanceOneCheck = async (): Promise<void> => {
     await clock.advance(STATUS_REFRESH_MS)
-    await Promise.allSettled(status.mock.results.map(({ value }) => value))
+    await Promise.allSettled(statusSpy.mock.results.map(({ value }) => value))
   }
+  /** Outlasts the 30 seconds of checks that follow an invalidation, and resets the spy. */
   const becomeIdle = async (): Promise<void> => {
-    for (const _ of range(40_000 / STATUS_REFRESH_MS)) await tick()
-    status.mockClear()
+    for (const _ of range(40_000 / STATUS_REFRESH_MS)) await advanceOneCheck()
+    statusSpy.mockClear()
   }
-  const statuses = () => status.mock.settledResults.flatMap((one) => (one.type === 'fulfilled' ? [one.value] : []))
-  return { clock, link: store.link, status, statuses, tick, becomeIdle, cache: openCache({ store, clock }) }
+  const receivedStatuses = () =>
+    statusSpy.mock.settledResults.flatMap((result) => (result.type === 'fulfilled' ? [result.value] : []))
+
+  const cache = openCache({ store, clock })
+  return { cache, clock, link: store.link, statusSpy, receivedStatuses, advanceOneCheck, becomeIdle }
 }
 
-/** An address of the old primary. `failOver` leads it to the promoted server. */
-async function movingAddress() {
-  const target = { port: old.port }
+/** Starts a proxy to the old primary. `failOver` points it at the new primary, and resets its connections. */
+async function startPrimaryEndpoint() {
+  const target = { port: oldPrimary.port }
   const proxy = await tcpProxy(target)
   onTestFinished(() => proxy.close())
+
   const failOver = (): void => {
-    target.port = promoted.port
+    target.port = newPrimary.port
     proxy.cut()
   }
   return { port: proxy.port, failOver }
 }
 
-const connections = Object.entries({
+/** Like `clientKinds`, but each client is wrapped in `redisConnection`. */
+const connectionKinds = Object.entries({
   ioredis: (port: number) => new Redis(port, '127.0.0.1'),
   'node-redis': (port: number) => createClient({ socket: { host: '127.0.0.1', port } }),
 }).map(([name, create]) => ({
@@ -77,24 +93,30 @@ const connections = Object.entries({
   },
 }))
 
-it.each([...clientKinds, ...connections])(
-  'with $name, an idle process that invalidated on the old primary clears the cache after a long split',
+it.each([...clientKinds, ...connectionKinds])(
+  'with $name, an idle process that invalidated on the old primary clears the cache after a long network partition',
   async (kind) => {
-    const [table, address] = [new Table(), await movingAddress()]
-    const [writer, reader] = [open(await kind.standalone(address.port)), open(await kind.standalone(promoted.port))]
+    const table = new Table()
+    const endpoint = await startPrimaryEndpoint()
+    const writer = openProcess(await kind.standalone(endpoint.port))
+    const reader = openProcess(await kind.standalone(newPrimary.port))
     const rows = reader.cache.namespace('rows', { load: table.load, tags: () => ['all'] })
     await rows.get(1)
+
+    // The invalidation reaches only the old primary, so the reader keeps getting the stale value.
     table.write(1)
     await writer.cache.invalidateTag('all')
     await writer.becomeIdle()
     expect(await versionOf(rows.get(1))).toBe(1)
 
-    address.failOver()
+    endpoint.failOver()
+
     await waitUntil('the new value', async () => {
-      await writer.tick()
-      reader.clock.block(STATUS_TRUST_MS)
+      await writer.advanceOneCheck()
+      reader.clock.block(STATUS_TRUST_MS) // Makes the reader fetch the status again.
       return (await versionOf(rows.get(1))) === 2
     })
+    // The timer for the checks must not keep the process alive.
     expect(writer.clock.keepsAlive).toBe(false)
   },
 )
@@ -107,73 +129,92 @@ describe('a cache that is never closed', () => {
   afterAll(() => replication?.stop())
 
   it.each([
-    ...[...clientKinds, ...connections].map((kind) => ({ name: kind.name, connect: () => kind.standalone(old.port) })),
+    ...[...clientKinds, ...connectionKinds].map((kind) => ({
+      name: kind.name,
+      connect: () => kind.standalone(oldPrimary.port),
+    })),
     ...clientKinds.map((kind) => ({ name: `${kind.name} on a Cluster`, connect: () => kind.cluster(cluster) })),
     ...clientKinds.map((kind) => ({ name: `${kind.name} with Sentinel`, connect: () => kind.sentinel(replication) })),
-  ])('with $name keeps no timer once its client is closed', async ({ connect }) => {
+  ])('with $name, a cache keeps no timer once its client is closed', async ({ connect }) => {
     const connected = await connect()
-    const writer = open({ client: connected.client, close() {} })
+    const writer = openProcess({ client: connected.client, close() {} })
     await writer.cache.invalidateTag('all')
     await writer.becomeIdle()
+
     await connected.close()
     await writer.cache.namespace('rows', { load: new Table().load }).get(1)
+
     // A closing client can reject the read's command later, and until then that command has a timeout.
     await expect.poll(() => writer.clock.advance(LONG_TIMEOUT_MS).then(() => writer.clock.pending)).toBe(0)
   })
 })
 
 describe.each(clientKinds)('with $name', (kind) => {
-  it('an idle process checks the status after its client of a Cluster has lost a connection', async () => {
-    const writer = open(await kind.cluster(cluster))
+  it('an idle process checks the status after its Cluster client has lost a connection', async () => {
+    const writer = openProcess(await kind.cluster(cluster))
     await writer.cache.invalidateTag('all')
     await writer.becomeIdle()
+
     for (const { port } of cluster.nodes) await redisCli(port, 'client', 'kill', 'type', 'normal')
-    await waitUntil('a status', () => writer.tick().then(() => writer.statuses().length > 0))
+
+    await waitUntil('a status', () => writer.advanceOneCheck().then(() => writer.receivedStatuses().length > 0))
   })
 
   it('an invalidation restarts the status checks after the client was closed and connected again', async () => {
-    const connected = await kind.standalone(old.port)
-    const writer = open(connected)
+    const connected = await kind.standalone(oldPrimary.port)
+    const writer = openProcess(connected)
     await writer.cache.invalidateTag('all')
     await writer.becomeIdle()
+
+    // The checks stop when they find the client closed.
     await connected.close()
     await waitUntil('the broken connection', () => writer.link.breaks > 0)
     await writer.becomeIdle()
+
     await (connected.client as unknown as { connect(): Promise<unknown> }).connect()
     await writer.cache.invalidateTag('all')
-    await writer.tick()
-    expect(writer.status).toHaveResolved()
+    await writer.advanceOneCheck()
+
+    expect(writer.statusSpy).toHaveResolved()
   })
 })
 
 it(
-  'after a failover by Sentinel, an idle process checks the status, with each client',
+  'with each client, an idle process checks the status after a Sentinel failover',
   async () => {
     const replication = await RedisReplication.start()
     onTestFinished(() => replication.stop())
-    const writers = await Promise.all(clientKinds.map(async (kind) => open(await kind.sentinel(replication))))
+    const writers = await Promise.all(clientKinds.map(async (kind) => openProcess(await kind.sentinel(replication))))
     for (const writer of writers) await writer.cache.invalidateTag('all').then(writer.becomeIdle)
+
     const [primary, replica] = replication.servers as [RedisServer, RedisServer]
     await primary.kill()
     await replication.failOverTo(replica)
+
     await waitUntil('a status from the new primary', async () => {
-      for (const writer of writers) await writer.tick()
-      return writers.every(({ statuses }) => statuses().length > 0)
+      for (const writer of writers) await writer.advanceOneCheck()
+      return writers.every(({ receivedStatuses }) => receivedStatuses().length > 0)
     })
   },
   FAILOVER_TEST_TIMEOUT_MS,
 )
 
-it('one failover with twelve busy namespaces prints no warning', async () => {
-  const [printed, address] = [captureWarnings(), await movingAddress()]
-  const { cache, clock, link, statuses } = open(await getClientKind('ioredis 6').standalone(address.port))
+it('one failover with twelve busy namespaces prints no warning about frequent clears', async () => {
+  const warnings = captureWarnings()
+  const endpoint = await startPrimaryEndpoint()
+  const { cache, clock, link, receivedStatuses } = openProcess(
+    await getClientKind('ioredis 6').standalone(endpoint.port),
+  )
   const namespaces = range(12).map((i) => cache.namespace(`rows${i}`, { load: new Table().load }))
   const readAll = () => Promise.all(namespaces.map((rows) => rows.get(1)))
   await readAll()
-  address.failOver()
+
+  endpoint.failOver()
   await waitUntil('the broken connection', () => link.breaks > 0)
   clock.block(STATUS_TRUST_MS)
   await readAll()
-  expect(statuses().filter(({ hasCleared }) => hasCleared).length).toBeGreaterThan(10)
-  expect(printed).toEqual([])
+
+  // Each namespace checks the status and clears the cache. Ten clears would cause a warning if they counted separately.
+  expect(receivedStatuses().filter(({ hasCleared }) => hasCleared).length).toBeGreaterThan(10)
+  expect(warnings).toEqual([])
 })

@@ -1,4 +1,5 @@
-// Releases with different shapes keep their entries side by side. Redis and the store in memory follow the same rules.
+// Releases of an application can encode the same entry in different ways, called shapes. One key then holds an entry
+// for each shape, so that the releases do not overwrite each other. The Redis and memory stores follow the same rules.
 import { randomUUID } from 'node:crypto'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -23,52 +24,66 @@ afterAll(() => {
   return server?.stop()
 })
 
-const typesOf = (build: number) => ({
-  [`URL${build}`]: { class: URL, encode: String, decode: (text: string) => new URL(text) },
+/** Each release registers the type under a different name, which gives its entries a different shape. */
+const typesForRelease = (release: number) => ({
+  [`URL${release}`]: { class: URL, encode: String, decode: (text: string) => new URL(text) },
 })
 
 describe.each<[string, () => CacheBackend]>([
   ['Redis', () => redisCacheStore(client, { prefix: randomUUID() }) as CacheBackend],
   ['memory', () => new MemoryCacheStore(systemClock, new MemoryBudget(2 ** 26))],
-])('in %s', (_, newStore) => {
+])('in %s', (_, createStore) => {
   it.each(['shapeVersion', 'types'])(
-    'releases that differ in %s load a key once each, and any write reaches all',
+    'releases that differ in %s each load a key once, and all see a write by any of them',
     async (option) => {
-      const store = newStore()
-      let [version, loads] = [1, 0]
+      const store = createStore()
+      let version = 1
+      let loads = 0
       const releases = range(3).map((release) =>
-        openCache({ store, ...(option === 'types' && { types: typesOf(release) }) }).namespace('rows', {
+        openCache({ store, ...(option === 'types' && { types: typesForRelease(release) }) }).namespace('rows', {
           ...(option === 'shapeVersion' && release > 0 && { shapeVersion: release }),
           ttlMs: 600_000,
           loadTimeoutMs: LONG_TIMEOUT_MS,
+          // The stored format has lengths in bytes and ends its headers with a newline, so this text is hard to parse.
           load: (_id: number) => ({ text: `é😀\n${release}`, version, load: ++loads }),
           save: async (_id, row) => ({ ...row, version: ++version }),
           version: (row) => row.version,
         }),
       )
-      const expectAll = async () => {
+      /** The releases take turns, and read three times each. */
+      const expectEachReadsItsOwnCurrentValue = async () => {
         for (const i of range(9))
           expect(await releases[i % 3]?.get(1)).toMatchObject({ text: `é😀\n${i % 3}`, version })
       }
-      await expectAll()
+
+      await expectEachReadsItsOwnCurrentValue()
       expect(loads).toBe(3)
+
       await releases[1]?.update(1, async () => version++)
-      await expectAll()
+      await expectEachReadsItsOwnCurrentValue()
       await releases[2]?.set(1, { text: 'é😀\n2', version, load: 0 })
-      await expectAll()
-      expect(loads).toBe(9)
+      await expectEachReadsItsOwnCurrentValue()
+      expect(loads).toBe(9) // Three more for each of the two writes.
+
+      // `set` also invalidates a key that only another release has cached, and that release loads its own value.
       await releases[0]?.get(2)
       await releases[1]?.set(2, { text: 'of release 1', version, load: 0 })
       expect(await releases[0]?.get(2)).toMatchObject({ text: 'é😀\n0', version })
     },
   )
 
-  it('a fill drops entries that have expired, the oldest of five, and an entry that version 0.3 may have written', async () => {
-    const store = newStore()
-    const stored = async () => (await store.read(['key']))[0]
+  it('storing a shape drops expired entries, the oldest of five, and an entry that Holdfast 0.3 may have written', async () => {
+    const store = createStore()
+    const readStoredText = async () => (await store.read(['key']))[0]
+    const filterStoredShapes = async (...shapes: string[]) => {
+      const text = await readStoredText()
+      return shapes.filter((shape) => parseEntryForShape(text, shape))
+    }
+    /** Stores an entry of this shape, as a load does. Returns its expiry time. */
     const fill = async (shape: string, ttlMs = 600_000) => {
-      const [answer] = await store.claim([{ name: 'key', unusable: (await stored()) ?? '' }], 'token', LONG_TIMEOUT_MS)
-      const { atMs } = answer as { atMs: number }
+      const request = { name: 'key', unusable: (await readStoredText()) ?? '' }
+      const [ticket] = await store.claim([request], 'token', LONG_TIMEOUT_MS)
+      const { atMs } = ticket as { atMs: number }
       const text = formatEntry({
         shape,
         epoch: 'e',
@@ -82,18 +97,20 @@ describe.each<[string, () => CacheBackend]>([
       await store.fill([{ name: 'key', ticket: `token ${atMs}`, text, expiresAtMs: atMs + ttlMs }])
       return atMs + ttlMs
     }
+
+    // An entry without a fingerprint (the `&f`) may come from Holdfast 0.3, and is replaced. So the key holds a single
+    // entry, which starts with 2, rather than a bundle of entries, which starts with 3.
     await fill('v1')
     await fill('v1&f')
-    expect(await stored()).toMatch(/^2 v1 /)
+    expect(await readStoredText()).toMatch(/^2 v1 /)
+
     const expiresAtMs = await fill('brief', 200)
     await waitUntil('the expiry', async () => (await store.status([])).nowMs > expiresAtMs)
-    const kept = async (...shapes: string[]) => {
-      const text = await stored()
-      return shapes.filter((shape) => parseEntryForShape(text, shape))
-    }
     await fill('v2')
-    expect(await kept('v1&f', 'brief', 'v2')).toEqual(['v1&f', 'v2'])
+    expect(await filterStoredShapes('v1&f', 'brief', 'v2')).toEqual(['v1&f', 'v2'])
+
+    // A key holds at most four shapes.
     for (const shape of ['v3', 'v4', 'v5']) await fill(shape)
-    expect(await kept('v1&f', 'v2', 'v3', 'v4', 'v5')).toEqual(['v2', 'v3', 'v4', 'v5'])
+    expect(await filterStoredShapes('v1&f', 'v2', 'v3', 'v4', 'v5')).toEqual(['v2', 'v3', 'v4', 'v5'])
   })
 })

@@ -1,4 +1,5 @@
-// The cache on a real Redis that is killed, frozen, full or failed over; and what it sends to Redis and keeps there.
+// The cache keeps working when a real Redis is killed, frozen, full or failed over. The second half of this file covers
+// the commands that the cache sends, and the keys that it stores.
 import { Cluster, type Redis } from 'ioredis'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { CacheBackend } from '../../../../src/cache/backend/contract.js'
@@ -18,184 +19,226 @@ import {
 import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { type ConnectedClient, connectRepeatingClient, getClientKind } from '../clients.js'
 
-const ENTRY = 'holdfast:cache:{rows:1}'
-const QUICK = { storeTimeoutMs: 300 }
+/** The Redis key of row 1 in the namespace `rows`. */
+const ENTRY_KEY = 'holdfast:cache:{rows:1}'
+const SHORT_TIMEOUT = { storeTimeoutMs: 300 }
 
-async function started<Server extends { stop(): Promise<void> }>(starting: Promise<Server>): Promise<Server> {
+async function stopAfterTest<Server extends { stop(): Promise<void> }>(starting: Promise<Server>): Promise<Server> {
   const server = await starting
   onTestFinished(() => server.stop())
   return server
 }
 
-async function open(connecting: Promise<ConnectedClient>, options: CacheOptions = {}, table = new Table()) {
+/** Opens a cache on the client, with a namespace `rows` that loads from `table`. */
+async function openRowCache(connecting: Promise<ConnectedClient>, options: CacheOptions = {}, table = new Table()) {
   const { client, close } = await connecting
   onTestFinished(close)
+
   const store = redisCacheStore(client) as CacheBackend
   const cache = openCache({ store, ...options })
-  const settings = { load: table.load, ttlMs: 600_000, loadTimeoutMs: 15_000 }
-  const rows = cache.namespace('rows', settings)
-  /** Reads until the answer comes from Redis, and returns its version. */
-  const cachedVersion = (id: number) =>
+  const rowOptions = { load: table.load, ttlMs: 600_000, loadTimeoutMs: 15_000 }
+  const rows = cache.namespace('rows', rowOptions)
+
+  /** Reads a row until it comes from Redis, and returns its version. */
+  const waitForCachedVersion = (id: number) =>
     waitUntil('a hit', async () => {
-      const { hits } = rows.stats
+      const hitsBefore = rows.stats.hits
       const version = await versionOf(rows.get(id))
-      return rows.stats.hits > hits && version
+      return rows.stats.hits > hitsBefore && version
     })
-  return { store, cache, table, rows, settings, cachedVersion }
+  return { store, cache, table, rows, rowOptions, waitForCachedVersion }
 }
 
 describe.each(['ioredis 6', 'node-redis 6'].map(getClientKind))('with $name', (kind) => {
-  it('Redis is killed and restarted empty under load: no call fails, and at most 20 loads run at once', async () => {
-    const server = await started(RedisServer.start())
-    const { cache, table, rows, cachedVersion } = await open(kind.standalone(server.port), QUICK)
-    for (const id of range(60)) await cachedVersion(id)
-    const loads = { running: 0, most: 0, stop: false }
-    const load = async (id: number) => {
-      loads.most = Math.max(loads.most, ++loads.running)
+  // In both topologies, `node` is the primary that holds `ENTRY_KEY`, and `replica` is its replica.
+  async function startCluster() {
+    const cluster = await stopAfterTest(RedisCluster.start({ replicas: true }))
+    return { servers: cluster, ...(await cluster.findShard(hashSlot(ENTRY_KEY))), connecting: kind.cluster(cluster) }
+  }
+
+  async function startSentinel() {
+    const replication = await stopAfterTest(RedisReplication.start())
+    const [node, replica] = replication.servers as [RedisServer, RedisServer]
+    return { servers: replication, node, replica, connecting: kind.sentinel(replication) }
+  }
+
+  it('if Redis is killed and restarts empty under load, no call fails and at most 20 loads run concurrently', async () => {
+    const server = await stopAfterTest(RedisServer.start())
+    const { cache, table, rows, waitForCachedVersion } = await openRowCache(kind.standalone(server.port), SHORT_TIMEOUT)
+    for (const id of range(60)) await waitForCachedVersion(id)
+
+    const loads = { running: 0, peak: 0 }
+    const slowLoad = async (id: number) => {
+      loads.peak = Math.max(loads.peak, ++loads.running)
       await realSleep(20)
       loads.running--
       return table.read(id)
     }
-    const clients = range(60).map(async (id) => {
-      while (!loads.stop) {
-        if (id === 0 && loads.most === 20) await rows.update(id, async () => table.write(id))
-        expect(await rows.get(id, load)).toEqual(table.read(id))
+    let isStopped = false
+    const readers = range(60).map(async (id) => {
+      while (!isStopped) {
+        // One reader also writes, but only once the outage has driven the loads to their limit. So its delayed
+        // invalidation tells the test when to restart Redis.
+        if (id === 0 && loads.peak === 20) await rows.update(id, async () => table.write(id))
+        expect(await rows.get(id, slowLoad)).toEqual(table.read(id))
       }
     })
+
     await server.kill()
     await waitUntil('a delayed invalidation', () => cache.eventTypes().includes('invalidation-delayed'))
-    const { hits } = rows.stats
+    const hitsBeforeRestart = rows.stats.hits
     await server.start()
-    await waitUntil('hits', () => rows.stats.hits > hits + 200)
-    loads.stop = true
-    await Promise.all(clients)
-    expect(loads.most).toBe(20)
+    await waitUntil('hits', () => rows.stats.hits > hitsBeforeRestart + 200)
+    isStopped = true
+    await Promise.all(readers)
+
+    expect(loads.peak).toBe(20) // The default of `maxFallbackLoads`.
   })
 
-  it.each(['unreachable', 'slow', 'frozen'])('Redis is %s: writes succeed and are invalidated later', async (fault) => {
-    const server = await started(RedisServer.start())
-    const proxy = await tcpProxy({ port: server.port })
-    onTestFinished(() => proxy.close())
-    const { cache, table, rows, cachedVersion } = await open(kind.standalone(proxy.port), QUICK)
-    await cachedVersion(1)
-    if (fault === 'frozen') await server.freeze()
-    if (fault === 'unreachable') proxy.halfOpen('server')
-    if (fault === 'slow') proxy.slow(600_000)
+  it.each(['unreachable', 'slow', 'frozen'])(
+    'while Redis is %s, a write succeeds and is invalidated later, but a strong write is rejected',
+    async (fault) => {
+      const server = await stopAfterTest(RedisServer.start())
+      const proxy = await tcpProxy({ port: server.port })
+      onTestFinished(() => proxy.close())
+      const { cache, table, rows, waitForCachedVersion } = await openRowCache(
+        kind.standalone(proxy.port),
+        SHORT_TIMEOUT,
+      )
+      await waitForCachedVersion(1)
 
-    await rows.update(1, async () => table.write(1))
-    const strong = cache.namespace('strong', { consistency: 'strong' })
-    await expect(strong.update(1, async () => table.write(1))).rejects.toMatchObject({ code: 'STORE_ERROR' })
-    expect(await versionOf(rows.get(1))).toBe(2)
-    expect(cache.eventTypes()).toContain('invalidation-delayed')
-    if (fault === 'slow') proxy.cut()
-    server.thaw()
-    proxy.heal()
-    expect(await cachedVersion(1)).toBe(2)
-  })
+      if (fault === 'frozen') await server.freeze()
+      if (fault === 'unreachable') proxy.halfOpen('server')
+      if (fault === 'slow') proxy.slow(600_000)
 
-  it('Redis is out of memory: only new entries are not stored', async () => {
-    const { port } = await started(RedisServer.start())
-    const { cache, table, rows, settings, cachedVersion } = await open(kind.standalone(port))
-    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
-    await Promise.all([rows.get(1), tagged.get(1)])
+      await rows.update(1, async () => table.write(1))
+      const strongRows = cache.namespace('strong', { consistency: 'strong' })
+      await expect(strongRows.update(1, async () => table.write(1))).rejects.toMatchObject({ code: 'STORE_ERROR' })
+      expect(await versionOf(rows.get(1))).toBe(2)
+      expect(cache.eventTypes()).toContain('invalidation-delayed')
+
+      // The proxy keeps the order of data, so the slow connection would stay stuck behind its delayed commands.
+      if (fault === 'slow') proxy.cut()
+      server.thaw()
+      proxy.heal()
+      expect(await waitForCachedVersion(1)).toBe(2)
+    },
+  )
+
+  it('while Redis is out of memory, new entries are not stored, but hits and invalidations still work', async () => {
+    const { port } = await stopAfterTest(RedisServer.start())
+    const { cache, table, rows, rowOptions, waitForCachedVersion } = await openRowCache(kind.standalone(port))
+    const taggedRows = cache.namespace('tagged', { ...rowOptions, tags: () => ['all'] })
+    await Promise.all([rows.get(1), taggedRows.get(1)])
+
+    // Redis evicts nothing by default, so with a limit of one byte it rejects commands that need more memory.
     await redisCli(port, 'config', 'set', 'maxmemory', '1')
     expect(await versionOf(rows.get(2))).toBe(1)
-    expect([await cachedVersion(1), table.loads]).toEqual([1, 3])
+    expect(await waitForCachedVersion(1)).toBe(1)
+    expect(table.loads).toBe(3)
+
     await cache.namespace('new', { consistency: 'strong' }).update(1, async () => {})
     await rows.update(1, async () => table.write(1))
     await cache.invalidateTag('all')
-    expect(await redisCli(port, 'exists', ENTRY)).toBe('0')
+    expect(await redisCli(port, 'exists', ENTRY_KEY)).toBe('0')
+    // The message names maxmemory, and must not be the advice for leases.
     expect(cache.events).toMatchObject([
       { type: 'store-full', cause: { message: expect.stringMatching(/^(?!.*lease).*maxmemory/) } },
     ])
-    await redisCli(port, 'config', 'set', 'maxmemory', '0')
-    expect([await cachedVersion(1), await versionOf(tagged.get(1))]).toEqual([2, 2])
+
+    await redisCli(port, 'config', 'set', 'maxmemory', '0') // No limit.
+    expect(await waitForCachedVersion(1)).toBe(2)
+    expect(await versionOf(taggedRows.get(1))).toBe(2)
   })
 
   it.each(['Sentinel', 'Cluster'])(
-    'a %s fails over: the new primary gets the invalidation',
+    'after a write during a %s failover, the new primary does not serve the stale entry',
     async (topology) => {
-      const { servers, connecting, node, replica } = await (topology === 'Cluster' ? inCluster() : throughSentinel())
-      const { table, rows, cachedVersion } = await open(connecting, QUICK)
-      await cachedVersion(1)
-      await waitUntil('replication', async () => (await redisCli(replica.port, 'keys', ENTRY)) === ENTRY)
+      const { servers, connecting, node, replica } = await (topology === 'Cluster' ? startCluster() : startSentinel())
+      const { table, rows, waitForCachedVersion } = await openRowCache(connecting, SHORT_TIMEOUT)
+      await waitForCachedVersion(1)
+      await waitUntil('replication', async () => (await redisCli(replica.port, 'keys', ENTRY_KEY)) === ENTRY_KEY)
+
+      // The replica is promoted only by `failOverTo`, so there is no primary during this write.
       await node.kill()
       await rows.update(1, async () => table.write(1))
       expect(await versionOf(rows.get(1))).toBe(2)
+
       await servers.failOverTo(replica)
-      expect(await cachedVersion(1)).toBe(2)
+      expect(await waitForCachedVersion(1)).toBe(2)
     },
     FAILOVER_TEST_TIMEOUT_MS,
   )
 
   it('a subscription that is closed while it connects leaves no connection behind', async () => {
-    const { port } = await started(RedisServer.start())
-    const { store } = await open(kind.standalone(port))
+    const { port } = await stopAfterTest(RedisServer.start())
+    const { store } = await openRowCache(kind.standalone(port))
     await store.probe()
-    store.subscribe(() => {})()
+
+    const unsubscribe = store.subscribe(() => {})
+    unsubscribe()
     await store.probe()
-    // The application's connection remains, and the one that asks.
+
+    // Two connections remain: the application's, and the one that sends INFO.
     await expect
       .poll(() => redisCli(port, 'info', 'clients'), { timeout: LONG_TIMEOUT_MS })
       .toContain('connected_clients:2')
   })
-
-  async function inCluster() {
-    const cluster = await started(RedisCluster.start({ replicas: true }))
-    return { servers: cluster, ...(await cluster.findShard(hashSlot(ENTRY))), connecting: kind.cluster(cluster) }
-  }
-
-  async function throughSentinel() {
-    const replication = await started(RedisReplication.start())
-    const [node, replica] = replication.servers as [RedisServer, RedisServer]
-    return { servers: replication, node, replica, connecting: kind.sentinel(replication) }
-  }
 })
 
-describe('in Redis', () => {
+describe('commands and keys in Redis', () => {
   const ioredis = getClientKind('ioredis 5')
 
   /** The clock stands still, so the cache does not ask for the epoch between the commands that a test counts. */
   async function setUp() {
-    const { port } = await started(RedisServer.start())
-    return { port, ...(await open(ioredis.standalone(port), { clock: new VirtualClock() })) }
+    const { port } = await stopAfterTest(RedisServer.start())
+    return { port, ...(await openRowCache(ioredis.standalone(port), { clock: new VirtualClock() })) }
   }
 
-  it('a hit, 100 hits, a hit with tags, and each invalidation take one command', async () => {
-    const { port, cache, rows, settings } = await setUp()
-    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
-    const commandsOf = async (call: () => Promise<unknown>) => {
+  it('a hit, 100 hits with or without tags, and an invalidation of 100 keys or a tag each take one command', async () => {
+    const { port, cache, rows, rowOptions } = await setUp()
+    const taggedRows = cache.namespace('tagged', { ...rowOptions, tags: () => ['all'] })
+    /** Counts the MGETs and scripts of a call, after two calls to warm up. */
+    const countCommands = async (call: () => Promise<unknown>) => {
       for (const _ of range(2)) await call()
       await redisCli(port, 'config', 'resetstat')
       await call()
       return (await redisCli(port, 'info', 'commandstats')).match(/(?<=cmdstat_)(mget|eval\w*):calls=\d+/g)
     }
-    expect(await commandsOf(() => rows.get(1))).toEqual(['mget:calls=1'])
-    expect(await commandsOf(() => rows.getMany(range(100)))).toEqual(['mget:calls=1'])
-    expect(await commandsOf(() => tagged.getMany(range(100)))).toEqual(['mget:calls=1'])
-    expect(await commandsOf(() => rows.invalidate(range(100)))).toEqual(['evalsha:calls=1'])
-    expect(await commandsOf(() => cache.invalidateTag('all'))).toEqual(['evalsha:calls=1'])
+
+    expect(await countCommands(() => rows.get(1))).toEqual(['mget:calls=1'])
+    expect(await countCommands(() => rows.getMany(range(100)))).toEqual(['mget:calls=1'])
+    expect(await countCommands(() => taggedRows.getMany(range(100)))).toEqual(['mget:calls=1'])
+    expect(await countCommands(() => rows.invalidate(range(100)))).toEqual(['evalsha:calls=1'])
+    expect(await countCommands(() => cache.invalidateTag('all'))).toEqual(['evalsha:calls=1'])
   })
 
-  it('a getMany with 150,000 tags is cached, although a client takes fewer arguments for one command', async () => {
-    const { cache, settings } = await setUp()
+  it('a getMany with 150,000 tags is cached, although a client cannot pass that many arguments to one command', async () => {
+    const { cache, rowOptions } = await setUp()
     const tags = (_: unknown, id: number) => range(id === 0 ? 149_000 : 1_000).map((tag) => `${id}:${tag}`)
-    const rows = cache.namespace('tagged', { ...settings, loadTimeoutMs: 600_000, tags })
+    const rows = cache.namespace('tagged', { ...rowOptions, loadTimeoutMs: 600_000, tags })
+
     await rows.getMany([0, 1])
     await cache.invalidateTag('1:999')
     await rows.getMany([0, 1])
-    expect([rows.stats.hits, rows.stats.loads, cache.eventTypes()]).toEqual([1, 3, []])
+
+    // Row 0 was a hit, and row 1 was loaded again because its last tag was invalidated.
+    expect(rows.stats.hits).toBe(1)
+    expect(rows.stats.loads).toBe(3)
+    expect(cache.eventTypes()).toEqual([])
   })
 
   it('an entry is one key with an expiry and a header of at most 40 bytes', async () => {
     const { port, table, rows } = await setUp()
+
     await rows.get(1)
-    expect(await redisCli(port, 'keys', `${ENTRY}*`)).toBe(ENTRY)
-    expect((await redisCli(port, 'get', ENTRY)).split('\n')).toEqual([
-      expect.stringMatching(/^1 .{1,37}$/),
+
+    expect(await redisCli(port, 'keys', `${ENTRY_KEY}*`)).toBe(ENTRY_KEY)
+    expect((await redisCli(port, 'get', ENTRY_KEY)).split('\n')).toEqual([
+      expect.stringMatching(/^1 .{1,37}$/), // The format, a space, 37 bytes and the newline make 40.
       JSON.stringify(table.read(1)),
     ])
-    expect(Number(await redisCli(port, 'pttl', ENTRY))).toBeGreaterThan(400_000)
+    expect(Number(await redisCli(port, 'pttl', ENTRY_KEY))).toBeGreaterThan(400_000)
   })
 
   it.each([
@@ -203,30 +246,35 @@ describe('in Redis', () => {
     ['set', '1 damaged'],
     ['set', ''],
     ['lpush', 'a list'],
-  ])('a key written by %s "%s" is a miss, and is replaced', async (command, text) => {
+  ])('an unreadable entry, written by %s "%s", is a miss and is replaced', async (command, text) => {
     const { port, rows } = await setUp()
-    await redisCli(port, command, ENTRY, text)
-    expect([await versionOf(rows.get(1)), await versionOf(rows.get(1)), rows.stats.hits]).toEqual([1, 1, 1])
+    await redisCli(port, command, ENTRY_KEY, text)
+
+    expect(await versionOf(rows.get(1))).toBe(1)
+    expect(await versionOf(rows.get(1))).toBe(1)
+    expect(rows.stats.hits).toBe(1)
   })
 
-  it('after set, invalidateTag and a failed strong write, only four keys of the whole cache lack an expiry', async () => {
-    const { port, cache, table, settings } = await setUp()
+  it('after set, invalidateTag and a failed strong write, only four keys of the whole cache have no expiry', async () => {
+    const { port, cache, table, rowOptions } = await setUp()
     const rows = cache.namespace('rows', {
-      ...settings,
+      ...rowOptions,
       tags: () => ['all'],
       save: async (_, row) => row,
       version: (row) => row.version,
     })
+
     await rows.get(1)
     await rows.set(1, table.write(1))
     await cache.invalidateTag(['all', 'unused'])
-    const strong = cache.namespace('rows', { consistency: 'strong', writeTimeoutMs: 600_000 })
-    await expect(strong.update(2, () => Promise.reject(new Error('lost')))).rejects.toThrow('lost')
-    const expires: Record<string, boolean> = {}
+    const strongRows = cache.namespace('rows', { consistency: 'strong', writeTimeoutMs: 600_000 })
+    await expect(strongRows.update(2, () => Promise.reject(new Error('lost')))).rejects.toThrow('lost')
+
+    const hasExpiry: Record<string, boolean> = {}
     for (const key of (await redisCli(port, 'keys', '*')).split('\n')) {
-      expires[key.replace('holdfast:cache:', '')] = (await redisCli(port, 'pttl', key)) !== '-1'
+      hasExpiry[key.replace('holdfast:cache:', '')] = (await redisCli(port, 'pttl', key)) !== '-1'
     }
-    expect(expires).toEqual({
+    expect(hasExpiry).toEqual({
       '{rows:1}': true,
       '{rows:2}:writes': true,
       '{meta}:tag:all': true,
@@ -240,97 +288,112 @@ describe('in Redis', () => {
   })
 
   it('evicting a tag and the counter of all tags does not bring an invalidated value back', async () => {
-    const { port, cache, table, settings } = await setUp()
-    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
-    await tagged.get(1)
+    const { port, cache, table, rowOptions } = await setUp()
+    const taggedRows = cache.namespace('tagged', { ...rowOptions, tags: () => ['all'] })
+    await taggedRows.get(1)
     table.write(1)
     await cache.invalidateTag('all')
+
     expect(await redisCli(port, 'del', 'holdfast:cache:{meta}:tags', 'holdfast:cache:{meta}:tag:all')).toBe('2')
-    await tagged.get(2)
-    expect(await versionOf(tagged.get(1))).toBe(2)
+    await taggedRows.get(2) // Recreates both keys. The tag must not get the version that the stale entry has.
+
+    expect(await versionOf(taggedRows.get(1))).toBe(2)
   })
 
-  it('the first load with a tag is discarded if version 0.2 has invalidated any tag meanwhile', async () => {
-    const { port, cache, table, settings } = await setUp()
-    const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
-    await tagged.get(1, (id) => redisCli(port, 'incr', 'holdfast:cache:{meta}:tags').then(() => table.load(id)))
-    expect(tagged.stats.discardedLoads).toBe(1)
+  it('the first load with a tag is discarded if Holdfast 0.2 invalidates any tag during the load', async () => {
+    const { port, cache, table, rowOptions } = await setUp()
+    const taggedRows = cache.namespace('tagged', { ...rowOptions, tags: () => ['all'] })
+    // Holdfast 0.2 increments the tag counter without recording which tag it has invalidated.
+    const invalidateLikeOldVersion = () => redisCli(port, 'incr', 'holdfast:cache:{meta}:tags')
+
+    await taggedRows.get(1, (id) => invalidateLikeOldVersion().then(() => table.load(id)))
+
+    expect(taggedRows.stats.discardedLoads).toBe(1)
   })
 
-  it('a writer that was refused gets the lock before one that asks later', async () => {
+  it('a writer that was refused the write lock gets it before a writer that asks later', async () => {
     const { store } = await setUp()
     const lock = (name: string, token: string) =>
       store.beginWrite({ name, token, timeoutMs: LONG_TIMEOUT_MS, lock: true })
     const release = (name: string) => store.invalidate([{ kind: 'end-write', name, token: 'a', keepMarker: false }])
-    let keys = 0
+
+    let roundCount = 0
     // A refused writer stays first in the queue for 100 ms, so only a faster round counts.
-    const answers = await waitUntil('a fast round', async () => {
-      const name = `{rows:${keys++}}`
+    const results = await waitUntil('a fast round', async () => {
+      const name = `{rows:${roundCount++}}`
       await lock(name, 'a')
-      await release('{rows:other}')
+      await release('{rows:other}') // Loads the script, so that the release below keeps its place in the order.
       const startMs = performance.now()
       const round = await Promise.all([lock(name, 'b'), release(name), lock(name, 'c'), lock(name, 'b')])
       return performance.now() - startMs < 90 && round
     })
-    expect(answers).toEqual([false, undefined, false, true])
+
+    // `b` is refused, `a` releases, `c` is refused although the lock is free, and `b` gets it.
+    expect(results).toEqual([false, undefined, false, true])
   })
 
-  it('a client that sends every command twice gets the same results', async () => {
-    const { port } = await started(RedisServer.start())
-    const { cache, table, settings, cachedVersion } = await open(connectRepeatingClient(port))
-    const strong = cache.namespace('rows', { ...settings, consistency: 'strong' })
-    await cachedVersion(1)
-    for (const _ of range(2)) await strong.update(1, async () => table.write(1))
-    expect([await cachedVersion(1), table.loads]).toEqual([3, 2])
+  it('reads and strong writes work through a client that sends every command twice', async () => {
+    const { port } = await stopAfterTest(RedisServer.start())
+    const { cache, table, rowOptions, waitForCachedVersion } = await openRowCache(connectRepeatingClient(port))
+    const strongRows = cache.namespace('rows', { ...rowOptions, consistency: 'strong' })
+    await waitForCachedVersion(1)
+
+    for (const _ of range(2)) await strongRows.update(1, async () => table.write(1))
+
+    expect(await waitForCachedVersion(1)).toBe(3)
+    expect(table.loads).toBe(2)
   })
 
-  it('a user without the right to use channels reads eventual values, which are fresh after 800 ms', async () => {
-    const { port } = await started(RedisServer.start())
+  it('for a Redis user without Pub/Sub privileges, eventually consistent reads are fresh after 800 ms', async () => {
+    const { port } = await stopAfterTest(RedisServer.start())
     const commands = 'evalsha eval mget get set del incr persist pttl pexpireat hget hmget hgetall hset hdel time info'
-    await redisCli(
-      port,
-      'acl',
-      'setuser',
-      'app',
-      'on',
-      '>secret',
-      '~holdfast:cache:*',
-      ...commands.split(' ').map((name) => `+${name}`),
-    )
+    const commandRules = commands.split(' ').map((name) => `+${name}`)
+    await redisCli(port, 'acl', 'setuser', 'app', 'on', '>secret', '~holdfast:cache:*', ...commandRules)
     const connect = () => ioredis.standalone(port, { username: 'app', password: 'secret' })
+
     const clock = new VirtualClock()
-    const { cache, table, settings } = await open(connect(), { clock })
-    const writer = await open(connect())
-    const rows = cache.namespace('rows', { ...settings, consistency: 'eventual', tags: () => ['all'] })
+    const { cache, table, rowOptions } = await openRowCache(connect(), { clock })
+    const writer = await openRowCache(connect())
+    const rows = cache.namespace('rows', { ...rowOptions, consistency: 'eventual', tags: () => ['all'] })
     await rows.get(1)
+
     await writer.cache.namespace('rows', { consistency: 'strong' }).update(1, async () => table.write(1))
     await writer.cache.invalidateTag('other')
+
+    // No invalidation message arrives, so the reader uses its in-memory copy until its status is 800 ms old.
     clock.block(790)
     expect(await versionOf(rows.get(1))).toBe(1)
     clock.block(10)
     expect(await versionOf(rows.get(1))).toBe(2)
-    expect([...cache.events, ...writer.cache.events]).toEqual([])
+    expect(cache.events).toEqual([])
+    expect(writer.cache.events).toEqual([])
   })
 
-  it('a client that reads from replicas, and a prefix that turns off hash tags, are refused', () => {
-    const client = new Cluster([], { lazyConnect: true, scaleReads: 'slave' })
-    expect(() => redisCacheStore(client)).toThrow('must read from the primary')
-    expect(() => redisCacheStore(client, { prefix: 'a{}' })).toThrow('prefix must not contain {}')
+  it('redisCacheStore rejects a client that reads from replicas or has a keyPrefix, and a prefix that contains {}', () => {
+    const replicaReader = new Cluster([], { lazyConnect: true, scaleReads: 'slave' })
+    expect(() => redisCacheStore(replicaReader)).toThrow('must read from the primary')
+
+    // An empty pair of braces would turn off the hash tags of a Cluster.
+    expect(() => redisCacheStore(replicaReader, { prefix: 'a{}' })).toThrow('prefix must not contain {}')
+
+    // The advice must name this store.
     expect(() => redisCacheStore(new Cluster([], { lazyConnect: true, keyPrefix: 'a' }))).toThrow(
       'redisCacheStore(client',
     )
   })
 })
 
-it('a client that throws at once makes reads fall back to the database', async () => {
-  const server = await started(RedisServer.start())
+it('if the client throws synchronously, reads fall back to the database', async () => {
+  const server = await stopAfterTest(RedisServer.start())
   const connected = await getClientKind('ioredis 6').standalone(server.port)
-  const { cache, rows, table, cachedVersion } = await open(Promise.resolve(connected))
-  await cachedVersion(1)
-  table.write(1)
+  const { cache, rows, table, waitForCachedVersion } = await openRowCache(Promise.resolve(connected))
+  await waitForCachedVersion(1)
+  table.write(1) // Without an invalidation, so that only the database has version 2.
+
   vi.spyOn(connected.client as Redis, 'call').mockImplementation(() => {
     throw new Error('broken')
   })
+
   expect(await versionOf(rows.get(1))).toBe(2)
   expect(cache.events[0]).toMatchObject({ type: 'store-down', cause: { code: 'STORE_ERROR' } })
 })

@@ -1,4 +1,4 @@
-// What `redisConnection` accepts, when it connects and closes, and what its errors say.
+// Which clients `redisConnection` accepts, when it connects and closes them, and how its errors name their cause.
 import { inspect } from 'node:util'
 import { Cluster, Redis } from 'ioredis'
 import { createClient, createCluster } from 'redis'
@@ -36,143 +36,166 @@ import {
 
 vi.setConfig({ maxConcurrency: 16 })
 
+/** No server accepts this password, and no error may reveal it. */
 const PASSWORD = 'hunter2'
-const printed = (value: unknown) => inspect(value, { depth: 9, showHidden: true })
+/** Formats everything that a logger could print of a value. */
+const inspectDeeply = (value: unknown) => inspect(value, { depth: 9, showHidden: true })
 
-/** The first error of a lock, of `once` and of the cache, each on its own connection. */
-async function firstErrors(create: () => RedisClient, test: TestContext): Promise<string[]> {
-  const [forLock, forOnce, forCache] = [1, 2, 3].map(() => openConnection(create, test))
+/**
+ * Returns the first error message of a lock, of `once` and of the cache, each on its own connection. Also checks that
+ * neither the errors nor a connection reveal the password.
+ */
+async function collectFirstErrors(create: () => RedisClient, test: TestContext): Promise<string[]> {
+  const lockConnection = openConnection(create, test)
+  const onceConnection = openConnection(create, test)
+  const cacheConnection = openConnection(create, test)
   const events: CacheEvent[] = []
-  const store = redisCacheStore(forCache as never)
+  const store = redisCacheStore(cacheConnection)
   const cache = createCache({ store, storeTimeoutMs: 3_000, onEvent: (event) => events.push(event) })
   test.onTestFinished(() => cache.close().catch(noop))
+
+  const takeLock = createLockProbe(redisStore(lockConnection), test, 3_000)
+  const onceOptions = { key: 'key', fingerprint: 'same', callTimeoutMs: 3_000 }
   const errors = await Promise.all([
-    createLockProbe(redisStore(forLock as never), test, 3_000)().catch((error) => error),
-    once(redisRecords(forOnce as never), { key: 'key', fingerprint: 'same', callTimeoutMs: 3_000 }, noop).catch(
-      (error) => error,
-    ),
+    takeLock().catch((error) => error),
+    once(redisRecords(onceConnection), onceOptions, noop).catch((error) => error),
+    // A read falls back to its loader, so the cache reports its error as an event.
     cache
       .namespace('rows', { load: () => 1 })
       .get(1)
       .then(() => events.find((event) => event.type === 'store-down')?.cause),
   ])
-  test.expect(printed([errors, forLock])).not.toContain(PASSWORD)
+
+  test.expect(inspectDeeply([errors, lockConnection])).not.toContain(PASSWORD)
   return errors.map((error) => String(error?.message))
 }
 
-/** On a busy machine, a call can time out before its client has learnt the cause. So the calls are repeated. */
+/** On a busy machine, a call can time out before its client has learned the cause, so this retries with new clients. */
 async function expectFirstErrors(create: () => RedisClient, cause: string | RegExp, test: TestContext): Promise<void> {
   let messages: string[] = []
-  const endMonoMs = systemClock.monoMs() + RECOVERY_TIMEOUT_MS
-  do messages = await firstErrors(create, test)
-  while (!messages.every((message) => message.match(cause)) && systemClock.monoMs() < endMonoMs)
+  const deadlineMonoMs = systemClock.monoMs() + RECOVERY_TIMEOUT_MS
+  do messages = await collectFirstErrors(create, test)
+  while (!messages.every((message) => message.match(cause)) && systemClock.monoMs() < deadlineMonoMs)
+
   for (const message of messages) test.expect(message).toMatch(cause)
 }
 
 describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () => {
-  it.for(clientKinds)('$name: a connected client is refused, and stays open', async (kind, test) => {
+  it.for(clientKinds)('$name: redisConnection rejects a connected client, and leaves it open', async (kind, test) => {
     const { client, close } = await kind.standalone((await startServer(test)).port)
     test.onTestFinished(close)
     await acquireOrThrow(redisStore(client), 'before', 'a')
+
     test.expect(() => redisConnection(client as never)).toThrow('create must be a function that returns a new client')
     test.expect(() => redisConnection(() => client)).toThrow('already in use')
+
     await acquireOrThrow(redisStore(client), 'after', 'a')
   })
 
-  it('a client that was returned before, a promise and a URL are refused', (test) => {
+  it('redisConnection rejects a reused client, a promise and a URL, and redisStore a URL and a function', (test) => {
     const client = createClient()
     openConnection(() => client, test)
     test.expect(() => redisConnection(() => client)).toThrow('already in use')
+
     test.expect(() => redisConnection((async () => createClient()) as never)).toThrow('do not call connect()')
+
+    // The errors quote the URL with its password masked.
     const url = `redis://:${PASSWORD}@localhost` as never
     test.expect(() => redisConnection(url)).toThrow(/must be a function.*:\*\*\*@/)
     test.expect(() => redisStore(url)).toThrow(/redisConnection.*:\*\*\*@/)
+
     test.expect(() => redisStore((() => createClient()) as never)).toThrow('redisConnection')
   })
 
-  it('the error of an invalid URL shows no password', async (test) => {
-    const creating = async () => redisConnection(() => createClient({ url: `redis://:${PASSWORD}@host:port` }))
-    const error = await creating().catch((error) => error)
-    test.expect(printed(error)).toMatch(/Invalid URL/)
-    test.expect(printed(error)).not.toContain(PASSWORD)
+  it('the error for an invalid URL does not reveal the password', async (test) => {
+    const connect = async () => redisConnection(() => createClient({ url: `redis://:${PASSWORD}@host:port` }))
+
+    const error = await connect().catch((error) => error)
+
+    test.expect(inspectDeeply(error)).toMatch(/Invalid URL/)
+    test.expect(inspectDeeply(error)).not.toContain(PASSWORD)
   })
 
-  it('the fence refuses a connection, and the cache refuses one that reads from replicas', (test) => {
+  it('redisFence rejects any redisConnection, and redisCacheStore rejects one that reads from replicas', (test) => {
     test.expect(() => redisFence(openConnection(() => createClient(), test) as never)).toThrow('can lose updates')
-    const storeRedis = openConnection(() => new Cluster([], { lazyConnect: true, scaleReads: 'slave' }), test)
-    test.expect(() => redisCacheStore(storeRedis)).toThrow('must read from the primary')
+
+    const replicaReader = openConnection(() => new Cluster([], { lazyConnect: true, scaleReads: 'slave' }), test)
+    test.expect(() => redisCacheStore(replicaReader)).toThrow('must read from the primary')
   })
 
   it.for<[string, object]>([
     ['ioredis 6', { lazyConnect: true, enableOfflineQueue: false }],
     ['node-redis 6', { disableOfflineQueue: true }],
-  ])('%s: the first command connects the client, and waits for it without an offline queue', async (row, test) => {
-    const { port } = await startServer(test)
-    const client = getClientKind(row[0]).create.standalone(port, row[1])
-    const connect = vi.spyOn(client as { connect(): unknown }, 'connect')
-    const records = redisRecords(openConnection(() => client, test))
-    await redisCli(port, 'ping')
-    test.expect(connect).not.toHaveBeenCalled()
-    test
-      .expect(
-        await once(
-          records,
-          { key: 'key', fingerprint: 'same', ttlMs: HOUR_MS, callTimeoutMs: RECOVERY_TIMEOUT_MS },
-          () => 1,
-        ),
-      )
-      .toBe(1)
-  })
+  ])(
+    '%s: the first command connects the client and waits for it, even without an offline queue',
+    async ([clientName, clientOptions], test) => {
+      const { port } = await startServer(test)
+      const client = getClientKind(clientName).create.standalone(port, clientOptions)
+      const connect = vi.spyOn(client as { connect(): unknown }, 'connect')
 
-  it('node-redis: a second wait for the first connection does not connect the client again', async (test) => {
-    const client = createClient({ url: `redis://127.0.0.1:${(await startServer(test)).port}` })
+      const records = redisRecords(openConnection(() => client, test))
+      await redisCli(port, 'ping') // Leaves time for a premature call of `connect`.
+      test.expect(connect).not.toHaveBeenCalled()
+
+      const options = { key: 'key', fingerprint: 'same', ttlMs: HOUR_MS, callTimeoutMs: RECOVERY_TIMEOUT_MS }
+      test.expect(await once(records, options, () => 1)).toBe(1)
+    },
+  )
+
+  it('node-redis: two waits for the first connection connect the client only once', async (test) => {
+    const { port } = await startServer(test)
+    const client = createClient({ url: `redis://127.0.0.1:${port}` })
     const connect = vi.spyOn(client, 'connect')
-    const created = manageClient(client, { onError: noop, onReady: noop })
-    test.onTestFinished(() => created.close())
-    await Promise.all([created.connect(), created.connect()])
+    const managedClient = manageClient(client, { onError: noop, onReady: noop })
+    test.onTestFinished(() => managedClient.close())
+
+    await Promise.all([managedClient.connect(), managedClient.connect()])
+
     test.expect(connect).toHaveBeenCalledOnce()
   })
 
-  it.for(clientKinds)('$name: close ends all connections, and later calls say so', async (kind, test) => {
+  it.for(clientKinds)('$name: close ends all connections, and later calls fail with advice', async (kind, test) => {
     const server = await startServer(test)
     const proxy = await startProxy(server, test)
-    const storeRedis = redisConnection(() => kind.create.standalone(proxy.port))
-    const store = redisStore(storeRedis)
+    const connection = redisConnection(() => kind.create.standalone(proxy.port))
+    const store = redisStore(connection)
+
+    // A waiter makes the store open its Pub/Sub connection too.
     await acquireOrThrow(store, 'key', 'a')
     const leases = createLeases({ store, onEvent: noop })
     test.onTestFinished(() => leases.close().catch(noop))
     leases.acquire('key', { waitMs: HOUR_MS }).catch(noop)
     await waitUntil('the subscription', async () => (await redisCli(server.port, 'pubsub', 'channels')) !== '')
-    storeRedis.close()
-    storeRedis.close()
+
+    connection.close()
+    connection.close() // A second call must be harmless.
+
     await waitUntil('no open connection', () => proxy.counts.open === 0)
     await test.expect(store.inspect('key')).rejects.toThrow('close it after leases, records and caches')
   })
 
   it('close rejects the commands that wait for the first connection', async (test) => {
-    const port = await freePort()
-    const storeRedis = redisConnection(() => new Redis(port, '127.0.0.1'))
-    const inspecting = redisStore(storeRedis).keptForMs()
-    storeRedis.close()
-    await test.expect(inspecting).rejects.toMatchObject({ outcome: 'none', message: /has been closed/ })
+    const unusedPort = await freePort()
+    const connection = redisConnection(() => new Redis(unusedPort, '127.0.0.1'))
+    const waitingCall = redisStore(connection).keptForMs()
+
+    connection.close()
+
+    await test.expect(waitingCall).rejects.toMatchObject({ outcome: 'none', message: /has been closed/ })
   })
 
-  it.for(clientKinds)('$name: after a wrong port, the first errors say so', async (kind, test) => {
-    const port = await freePort()
-    await expectFirstErrors(
-      () => kind.create.standalone(port, { password: PASSWORD }),
-      `ECONNREFUSED 127.0.0.1:${port}`,
-      test,
-    )
+  it.for(clientKinds)('$name: with a wrong port, the first errors name the refused address', async (kind, test) => {
+    const unusedPort = await freePort()
+    const create = () => kind.create.standalone(unusedPort, { password: PASSWORD })
+
+    await expectFirstErrors(create, `ECONNREFUSED 127.0.0.1:${unusedPort}`, test)
   })
 
-  it.for(clientKinds)('$name: after a wrong password, the first errors say so', async (kind, test) => {
+  it.for(clientKinds)('$name: with a wrong password, the first errors name WRONGPASS', async (kind, test) => {
     const { port } = await startServer(test, '--requirepass', 'right')
-    await expectFirstErrors(
-      () => kind.create.standalone(port, { password: PASSWORD }),
-      /password is wrong.*WRONGPASS/,
-      test,
-    )
+    const create = () => kind.create.standalone(port, { password: PASSWORD })
+
+    await expectFirstErrors(create, /password is wrong.*WRONGPASS/, test)
   })
 
   it.for<[string, (port: number) => RedisClient]>([
@@ -181,51 +204,64 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
       'node-redis',
       (port) => createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${port}` }], defaults: { password: PASSWORD } }),
     ],
-  ])('%s: after a wrong password for a Cluster, the first errors say so', async ([, create], test) => {
+  ])('%s: with a wrong password for a Cluster, the first errors name WRONGPASS', async ([, create], test) => {
     const { port } = await stopAfterTest(RedisServer.startSingleNodeCluster('--requirepass', 'right'), test)
+
     await expectFirstErrors(() => create(port), 'WRONGPASS', test)
   })
 
   it.for(['ioredis 6', 'node-redis 6'])(
-    '%s: after a wrong port of Sentinel, the first errors say so',
-    async (name, test) => {
-      const group = { name: 'holdfast', sentinelPorts: [await freePort()] }
-      await expectFirstErrors(
-        () => getClientKind(name).create.sentinel(group),
-        `127.0.0.1:${group.sentinelPorts[0]}`,
-        test,
-      )
+    "%s: with a wrong Sentinel port, the first errors name the sentinel's address",
+    async (clientName, test) => {
+      const unusedPort = await freePort()
+      const create = () => getClientKind(clientName).create.sentinel({ name: 'holdfast', sentinelPorts: [unusedPort] })
+
+      await expectFirstErrors(create, `127.0.0.1:${unusedPort}`, test)
     },
   )
 
-  it.for(['ioredis 6', 'node-redis 6'])('%s: while the server is down, errors name the cause', async (name, test) => {
-    const server = await startServer(test)
-    const options = { maxRetriesPerRequest: 1, disableOfflineQueue: true }
-    const store = redisStore(openConnection(() => getClientKind(name).create.standalone(server.port, options), test))
-    await store.inspect('connected')
-    await server.kill()
-    await waitUntil('the cause', async () => /ECONNREFUSED/.test(await captureErrorMessage(() => store.inspect('key'))))
-    await server.start()
-    await waitForSuccess(() => store.inspect('key'), 'after the restart')
-  })
+  it.for(['ioredis 6', 'node-redis 6'])(
+    '%s: while the server is down, errors name ECONNREFUSED, and calls succeed again after its restart',
+    async (clientName, test) => {
+      const server = await startServer(test)
+      // These options make ioredis and node-redis, respectively, reject commands instead of keeping them queued.
+      const options = { maxRetriesPerRequest: 1, disableOfflineQueue: true }
+      const connection = openConnection(() => getClientKind(clientName).create.standalone(server.port, options), test)
+      const store = redisStore(connection)
+      await store.inspect('connected')
 
-  it.for(clientKinds)('$name: a missing database is named, and no other is used in its place', async (kind, test) => {
-    const { port } = await startServer(test, '--databases', '1')
-    await expectFirstErrors(
-      () => kind.create.standalone(port, { db: 3, database: 3 }),
-      'DB index is out of range',
-      test,
-    )
-    test.expect(await redisCli(port, 'dbsize')).toBe('0')
-  })
+      await server.kill()
+      await waitUntil('the cause', async () =>
+        /ECONNREFUSED/.test(await captureErrorMessage(() => store.inspect('key'))),
+      )
 
-  it('if the function returns its first client again, the errors after a failover say so', async (test) => {
-    const address = await startAddress(test)
-    const client = new Redis(address.url)
-    const lock = createLockProbe(redisStore(openConnection(() => client, test)), test, RECOVERY_TIMEOUT_MS)
-    await lock()
-    await address.failOver()
+      await server.start()
+      await waitForSuccess(() => store.inspect('key'), 'after the restart')
+    },
+  )
+
+  it.for(clientKinds)(
+    '$name: if the selected database does not exist, the first errors say so, and nothing is written to database 0',
+    async (kind, test) => {
+      const { port } = await startServer(test, '--databases', '1')
+      // ioredis calls the option `db`, and node-redis calls it `database`.
+      const create = () => kind.create.standalone(port, { db: 3, database: 3 })
+
+      await expectFirstErrors(create, 'DB index is out of range', test)
+
+      test.expect(await redisCli(port, 'dbsize')).toBe('0')
+    },
+  )
+
+  it('if create returns its first client again after a failover, the errors say that it must return a new one', async (test) => {
+    const endpoint = await startAddress(test)
+    const client = new Redis(endpoint.url)
+    const takeLock = createLockProbe(redisStore(openConnection(() => client, test)), test, RECOVERY_TIMEOUT_MS)
+    await takeLock()
+
+    await endpoint.failOver()
+
     const reason = /the function passed to redisConnection failed: create must return a new client/
-    await waitUntil('the reason', async () => reason.test(await captureErrorMessage(lock)))
+    await waitUntil('the reason', async () => reason.test(await captureErrorMessage(takeLock)))
   })
 })

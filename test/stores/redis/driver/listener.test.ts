@@ -1,5 +1,5 @@
-// The connection for wake-ups, with every client, on one server, in a Cluster and through Sentinel. It goes through
-// proxies, which cut it or leave it half-open.
+// A store receives wake-ups on a separate Pub/Sub connection. These tests route that connection through proxies, which
+// cut it or leave it half-open, with each client on one server, in a Cluster and through Sentinel.
 import type { EventEmitter } from 'node:events'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
@@ -22,82 +22,82 @@ import { type ClientKind, clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { topologyClientKinds } from '../topology-kinds.js'
 
-interface Route {
+/** A client whose Pub/Sub connections go through proxies, one for each server. Its commands go directly to Redis. */
+interface ProxiedClient {
   readonly client: RedisClient
-  /** The connections for wake-ups go through these. */
   readonly proxies: readonly TcpProxy[]
-  /** How many messages came through them. */
-  readonly received: { count: number }
+  readonly receivedMessages: { count: number }
   close(): Promise<void>
 }
 
-/** A store that listens through proxies, and the watches on it. */
-class Listening {
+/** A store on a `ProxiedClient`, which counts the wake-ups of all its watches. */
+class WatchFixture {
   readonly clock: VirtualClock | undefined
   readonly store: ReturnType<typeof redisStore>
   wakeUps = 0
-  readonly #route: Route
-  readonly #ending = new AbortController()
-  readonly #watching: Promise<void>[] = []
+  readonly #proxied: ProxiedClient
+  readonly #abortController = new AbortController()
+  readonly #watchLoops: Promise<void>[] = []
 
-  constructor(route: Route, clock?: VirtualClock) {
-    this.#route = route
+  constructor(proxied: ProxiedClient, clock?: VirtualClock) {
+    this.#proxied = proxied
     this.clock = clock
-    this.store = redisStore(route.client, clock === undefined ? {} : { clock })
+    this.store = redisStore(proxied.client, clock === undefined ? {} : { clock })
   }
 
-  each(fault: (proxy: TcpProxy) => void): void {
-    for (const proxy of this.#route.proxies) fault(proxy)
+  forEachProxy(action: (proxy: TcpProxy) => void): void {
+    for (const proxy of this.#proxied.proxies) action(proxy)
   }
 
-  /** The sum of a count over all proxies. */
-  count(what: 'accepted' | 'open'): number {
-    return this.#route.proxies.reduce((sum, { counts }) => sum + counts[what], 0)
+  /** Counts the Pub/Sub connections of all proxies. */
+  countConnections(state: 'accepted' | 'open'): number {
+    return this.#proxied.proxies.reduce((sum, { counts }) => sum + counts[state], 0)
   }
 
-  get received(): number {
-    return this.#route.received.count
+  get receivedMessages(): number {
+    return this.#proxied.receivedMessages.count
   }
 
-  /** A key that `a` holds and `b` waits for. The subscription of `b` is in place. */
-  async waitedFor(): Promise<string> {
+  /** Returns a new key that claim `a` holds and claim `b` waits for, once the subscription of `b` is in place. */
+  async createKeyWithWaiter(): Promise<string> {
     const key = uniqueName()
     await acquireOrThrow(this.store, key, 'a')
     await this.store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
+
     this.watch(key, 'b')
-    const before = this.wakeUps
-    await waitUntil('the first wake-up', () => this.wakeUps > before)
+    const wakeUpsBefore = this.wakeUps
+    await waitUntil('the first wake-up', () => this.wakeUps > wakeUpsBefore)
     return key
   }
 
   watch(key: string, claim: string): void {
-    const watch = async () => {
-      for await (const _ of this.store.watch(key, { claim, signal: this.#ending.signal })) this.wakeUps++
+    const countWakeUps = async () => {
+      for await (const _ of this.store.watch(key, { claim, signal: this.#abortController.signal })) this.wakeUps++
     }
-    this.#watching.push(watch())
+    this.#watchLoops.push(countWakeUps())
   }
 
-  /** Waits for a condition, while the clock of the store goes on. */
-  async comes(what: string, condition: () => boolean, stepMs = 250): Promise<void> {
-    await waitUntil(what, async () => {
+  /** Polls a condition, and advances the store's virtual clock, if it has one, before each poll. */
+  async advanceUntil(description: string, condition: () => boolean, stepMs = 250): Promise<void> {
+    await waitUntil(description, async () => {
       await this.clock?.advance(stepMs)
       return condition()
     })
   }
 
-  leave(): void {
-    this.#ending.abort()
+  stopWatching(): void {
+    this.#abortController.abort()
   }
 
-  async end(): Promise<void> {
-    this.leave()
-    await Promise.all(this.#watching)
+  async close(): Promise<void> {
+    this.stopWatching()
+    await Promise.all(this.#watchLoops)
     await this.store.close()
-    await this.#route.close()
+    await this.#proxied.close()
   }
 }
 
-const bench = RedisFixture.forSuite()
+const standalone = RedisFixture.forSuite()
 let cluster: RedisCluster
 let replication: RedisReplication
 beforeAll(async () => {
@@ -110,30 +110,33 @@ afterAll(async () => {
 })
 
 const topologies = ['on one server', 'in a Cluster', 'through Sentinel'] as const
+type Topology = (typeof topologies)[number]
 
-/** A client, and the ports of all its servers. */
-async function reach(kind: ClientKind, topology: (typeof topologies)[number], sentinels = replication) {
+/** Returns a client, and the ports of all its servers. */
+async function connect(kind: ClientKind, topology: Topology, sentinels = replication) {
   if (topology === 'in a Cluster') return { ports: cluster.ports, ...(await kind.cluster(cluster)) }
-  if (topology === 'on one server') return { ports: [bench.port], ...(await kind.standalone(bench.port)) }
+  if (topology === 'on one server') return { ports: [standalone.port], ...(await kind.standalone(standalone.port)) }
   return { ports: sentinels.servers.map(({ port }) => port), ...(await kind.sentinel(sentinels)) }
 }
 
-async function routeOf(
-  kindName: string,
-  topology: (typeof topologies)[number],
+async function connectWithProxies(
+  clientName: string,
+  topology: Topology,
   sentinels?: RedisReplication,
-): Promise<Route> {
-  const kind = getClientKind(kindName)
-  const { client, close, ports } = await reach(kind, topology, sentinels)
+): Promise<ProxiedClient> {
+  const kind = getClientKind(clientName)
+  const { client, close, ports } = await connect(kind, topology, sentinels)
+
   const proxies = await Promise.all(ports.map((port) => tcpProxy({ port })))
-  const places = new Map(ports.map((port, i) => [port, proxies[i]?.port ?? 0]))
-  const received = { count: 0 }
-  const route = topology === 'on one server' ? (proxies[0]?.port ?? 0) : places
-  kind.routeWakeUpsThrough(client, route, () => received.count++)
+  const proxyPortByServerPort = new Map(ports.map((port, i) => [port, proxies[i]?.port ?? 0]))
+  const receivedMessages = { count: 0 }
+  const route = topology === 'on one server' ? (proxies[0]?.port ?? 0) : proxyPortByServerPort
+  kind.routeWakeUpsThrough(client, route, () => receivedMessages.count++)
+
   return {
     client,
     proxies,
-    received,
+    receivedMessages,
     async close() {
       await close()
       for (const proxy of proxies) await proxy.close()
@@ -141,269 +144,322 @@ async function routeOf(
   }
 }
 
-const everyRoute = topologies.flatMap((topology) =>
+const clientsAndTopologies = topologies.flatMap((topology) =>
   (topology === 'on one server' ? clientKinds : topologyClientKinds).map(({ name }) => [name, topology] as const),
 )
 
-describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology) => {
-  const listening = async (clock?: VirtualClock) => new Listening(await routeOf(kind, topology), clock)
+describe.each(clientsAndTopologies)('%s, %s', (clientName, topology) => {
+  const setUp = async (clock?: VirtualClock) => new WatchFixture(await connectWithProxies(clientName, topology), clock)
 
-  it('a connection for wake-ups that is cut is replaced, and the waiter is woken', async () => {
-    const here = await listening(new VirtualClock())
-    const key = await here.waitedFor()
-    here.each((proxy) => {
+  it('if a wake-up is lost while the Pub/Sub connection is cut, the waiter is woken after the reconnect', async () => {
+    const fixture = await setUp(new VirtualClock())
+    const key = await fixture.createKeyWithWaiter()
+
+    // The proxies also refuse new connections, so the message of this release is lost.
+    fixture.forEachProxy((proxy) => {
       proxy.refuse()
       proxy.cut()
     })
-    await here.store.release(makeGrant(key, 'a')) // the message is lost
-    here.each((proxy) => proxy.heal())
-    const before = here.wakeUps
-    await here.comes('a wake-up after the reconnection', () => here.wakeUps > before)
-    await acquireOrThrow(here.store, key, 'b')
-    await here.store.acquire(makeAcquireRequest(key, 'c', { queue: { pollMs: 60_000 } }))
-    here.watch(key, 'c')
-    const then = here.wakeUps
-    await here.store.release(makeGrant(key, 'b'))
-    await here.comes('a wake-up by the new subscription', () => here.wakeUps > then)
-    await here.end()
+    await fixture.store.release(makeGrant(key, 'a'))
+    fixture.forEachProxy((proxy) => proxy.heal())
+    const wakeUpsBeforeReconnect = fixture.wakeUps
+    await fixture.advanceUntil('a wake-up after the reconnection', () => fixture.wakeUps > wakeUpsBeforeReconnect)
+
+    // The new connection delivers the wake-up of the next waiter.
+    await acquireOrThrow(fixture.store, key, 'b')
+    await fixture.store.acquire(makeAcquireRequest(key, 'c', { queue: { pollMs: 60_000 } }))
+    fixture.watch(key, 'c')
+    const wakeUpsBeforeRelease = fixture.wakeUps
+    await fixture.store.release(makeGrant(key, 'b'))
+    await fixture.advanceUntil('a wake-up by the new subscription', () => fixture.wakeUps > wakeUpsBeforeRelease)
+
+    await fixture.close()
   })
 
-  it('a half-open connection for wake-ups is detected and replaced, and the waiter is woken', async () => {
-    const here = await listening(new VirtualClock())
-    const key = await here.waitedFor()
-    const before = here.count('accepted')
-    here.each((proxy) => proxy.halfOpen('server'))
-    await here.store.release(makeGrant(key, 'a')) // the message is lost
-    const wakeUps = here.wakeUps
-    await here.comes('another connection', () => here.count('accepted') > before)
-    await here.comes('a wake-up by the new connection', () => here.wakeUps > wakeUps)
-    await here.end()
+  it('a half-open Pub/Sub connection is detected and replaced, and the waiter is woken', async () => {
+    const fixture = await setUp(new VirtualClock())
+    const key = await fixture.createKeyWithWaiter()
+    const acceptedBefore = fixture.countConnections('accepted')
+
+    fixture.forEachProxy((proxy) => proxy.halfOpen('server'))
+    await fixture.store.release(makeGrant(key, 'a')) // The message is lost.
+    const wakeUpsBefore = fixture.wakeUps
+
+    await fixture.advanceUntil('another connection', () => fixture.countConnections('accepted') > acceptedBefore)
+    await fixture.advanceUntil('a wake-up by the new connection', () => fixture.wakeUps > wakeUpsBefore)
+    await fixture.close()
   })
 
-  it('a working connection for wake-ups is kept, and closed after the last waiter has left', async () => {
+  it('a working Pub/Sub connection is kept across probes, and closed after the last waiter has left', async () => {
     const clock = new VirtualClock()
-    const here = await listening(clock)
-    await here.waitedFor()
-    const accepted = here.count('accepted')
+    const fixture = await setUp(clock)
+    await fixture.createKeyWithWaiter()
+    const acceptedBefore = fixture.countConnections('accepted')
+
+    // The store publishes a probe every 5 seconds. Redis cannot respond while the virtual clock advances, so the test
+    // advances in steps, and waits for each probe to arrive.
     for (let probe = 0; probe < 3; probe++) {
-      const before = here.received
-      await clock.advance(2_500) // no time for an answer goes by in between, so not all at once
+      const messagesBefore = fixture.receivedMessages
       await clock.advance(2_500)
-      await waitUntil('the answer to a probe', () => here.received > before)
+      await clock.advance(2_500)
+      await waitUntil('the answer to a probe', () => fixture.receivedMessages > messagesBefore)
     }
-    expect(here.count('accepted')).toBe(accepted)
-    here.leave()
-    await clock.advance(60_000)
-    await waitUntil('the end of the connection', () => here.count('open') === 0)
-    await here.end()
+    expect(fixture.countConnections('accepted')).toBe(acceptedBefore)
+
+    fixture.stopWatching()
+    await clock.advance(60_000) // An unused channel stays open for 10 seconds.
+    await waitUntil('the end of the connection', () => fixture.countConnections('open') === 0)
+    await fixture.close()
   })
 
-  it('without waiters no connection for wake-ups is opened', async () => {
-    const here = await listening()
+  it('a store without waiters opens no Pub/Sub connection', async () => {
+    const fixture = await setUp()
     const key = uniqueName()
-    await acquireOrThrow(here.store, key, 'a')
-    await here.store.release(makeGrant(key, 'a'))
-    expect(here.count('accepted')).toBe(0)
-    await here.end()
+
+    await acquireOrThrow(fixture.store, key, 'a')
+    await fixture.store.release(makeGrant(key, 'a'))
+
+    expect(fixture.countConnections('accepted')).toBe(0)
+    await fixture.close()
   })
 })
 
-it.each(clientKinds)('$name: in a Cluster, a subscriber without sharding reports each reconnection', async (kind) => {
-  const { client } = bench.closeAfterSuite(await kind.cluster(cluster))
-  const onUp = vi.fn()
-  const subscriber = createDriver(client).subscriber(false, { onUp, onMessage() {} })
-  onTestFinished(() => subscriber.close())
-  for (const channel of [uniqueName(), uniqueName()]) {
-    await subscriber.subscribe(channel)
-    onUp.mockClear()
-    await Promise.all(cluster.ports.map((port) => redisCli(port, 'client', 'kill', 'type', 'pubsub')))
-    await waitUntil('the report', () => onUp.mock.calls.length > 0)
-  }
-})
+it.each(clientKinds)(
+  '$name: in a Cluster, a subscriber without sharding calls onUp after each reconnect',
+  async (kind) => {
+    const { client } = standalone.closeAfterSuite(await kind.cluster(cluster))
+    const onUp = vi.fn()
+    const subscriber = createDriver(client).subscriber(false, { onUp, onMessage() {} })
+    onTestFinished(() => subscriber.close())
+
+    for (const channel of [uniqueName(), uniqueName()]) {
+      await subscriber.subscribe(channel)
+      onUp.mockClear()
+
+      await Promise.all(cluster.ports.map((port) => redisCli(port, 'client', 'kill', 'type', 'pubsub')))
+
+      await waitUntil('a call of onUp', () => onUp.mock.calls.length > 0)
+    }
+  },
+)
 
 describe.each(clientKinds)('$name: two stores on one client', ({ name }) => {
   const clock = new VirtualClock()
-  const waiting = async () => {
-    const route = await routeOf(name, 'on one server')
-    const stores = [new Listening(route, clock), new Listening(route, clock)] as const
-    const keys = [await stores[0].waitedFor(), await stores[1].waitedFor()] as const
-    expect(stores[0].count('accepted')).toBe(1)
-    return { route, stores, keys }
+
+  /** Creates two stores with one waiter each, and checks that they share one Pub/Sub connection. */
+  async function setUpTwoWaiters() {
+    const proxied = await connectWithProxies(name, 'on one server')
+    const first = new WatchFixture(proxied, clock)
+    const second = new WatchFixture(proxied, clock)
+    await first.createKeyWithWaiter()
+    const secondKey = await second.createKeyWithWaiter()
+    expect(first.countConnections('accepted')).toBe(1)
+    return { proxied, first, second, secondKey }
   }
 
-  it('two stores on one client share the connection for wake-ups until both are closed', async () => {
-    const { route, stores, keys } = await waiting()
-    const [one, other] = stores
-    await one.store.close()
-    const before = other.wakeUps
-    await other.store.release(makeGrant(keys[1], 'a'))
-    await other.comes('a wake-up after the other store has closed', () => other.wakeUps > before)
-    await other.store.close()
-    await waitUntil('the end of the connection', () => other.count('open') === 0)
-    await route.close()
+  it('two stores on one client share a Pub/Sub connection, which stays open until both are closed', async () => {
+    const { proxied, first, second, secondKey } = await setUpTwoWaiters()
+
+    await first.store.close()
+    const wakeUpsBefore = second.wakeUps
+    await second.store.release(makeGrant(secondKey, 'a'))
+    await second.advanceUntil('a wake-up after the other store has closed', () => second.wakeUps > wakeUpsBefore)
+
+    await second.store.close()
+    await waitUntil('the end of the connection', () => second.countConnections('open') === 0)
+    await proxied.close()
   })
 
-  it('a subscription without a response replaces the connection that two stores share', async () => {
-    const route = await routeOf(name, 'on one server')
+  it('a subscription that gets no response replaces the Pub/Sub connection that two stores share', async () => {
+    const proxied = await connectWithProxies(name, 'on one server')
     // The clock of the first store stands still, so its probes do not find the half-open connection.
-    const [one, other] = [new Listening(route, new VirtualClock()), new Listening(route, clock)]
-    await one.waitedFor()
-    await other.store.inspect('checked')
-    one.each((proxy) => proxy.halfOpen('server'))
-    other.watch(uniqueName(), 'a')
+    const first = new WatchFixture(proxied, new VirtualClock())
+    const second = new WatchFixture(proxied, clock)
+    await first.createKeyWithWaiter()
+    await second.store.inspect('checked') // Completes the server check, so that only the subscription can time out.
+
+    first.forEachProxy((proxy) => proxy.halfOpen('server'))
+    second.watch(uniqueName(), 'a')
     await clock.advance(FIRST_RESPONSE_TIMEOUT_MS)
-    await other.comes('a wake-up by a new connection', () => other.wakeUps > 0, 5)
-    expect(one.count('accepted')).toBe(2)
-    await one.store.close()
-    await other.end()
+
+    await second.advanceUntil('a wake-up by a new connection', () => second.wakeUps > 0, 5)
+    expect(first.countConnections('accepted')).toBe(2)
+
+    await first.store.close()
+    await second.close()
   })
 
-  it('two stores on one client replace a half-open connection by one new connection', async () => {
-    const { route, stores } = await waiting()
-    const [one, other] = stores
-    const before = [one.wakeUps, other.wakeUps] as const
-    one.each((proxy) => proxy.halfOpen('server'))
-    await one.comes('another connection', () => one.count('accepted') > 1)
-    // With large steps, a probe of the new connection could time out too.
-    await one.comes('wake-ups by that connection', () => one.wakeUps > before[0] && other.wakeUps > before[1], 5)
-    expect(one.count('accepted')).toBe(2)
-    await Promise.all([one.store.close(), other.store.close()])
-    await route.close()
+  it('two stores on one client replace a half-open Pub/Sub connection with a single new one', async () => {
+    const { proxied, first, second } = await setUpTwoWaiters()
+    const firstWakeUpsBefore = first.wakeUps
+    const secondWakeUpsBefore = second.wakeUps
+    const areBothWoken = () => first.wakeUps > firstWakeUpsBefore && second.wakeUps > secondWakeUpsBefore
+
+    first.forEachProxy((proxy) => proxy.halfOpen('server'))
+
+    await first.advanceUntil('another connection', () => first.countConnections('accepted') > 1)
+    // The steps are only 5 ms, because with large steps a probe of the new connection could time out too.
+    await first.advanceUntil('wake-ups by that connection', areBothWoken, 5)
+    expect(first.countConnections('accepted')).toBe(2)
+
+    await Promise.all([first.store.close(), second.store.close()])
+    await proxied.close()
   })
 })
 
-const ioredisRoutes = everyRoute.filter(
-  ([kind, topology]) => kind.startsWith('ioredis') && topology !== 'through Sentinel',
+const ioredisWithoutSentinel = clientsAndTopologies.filter(
+  ([clientName, topology]) => clientName.startsWith('ioredis') && topology !== 'through Sentinel',
 )
 
-describe.each(ioredisRoutes)('%s, %s: a client with a command timeout', (kind, topology) => {
-  it('a subscription may take longer than the command timeout of the client', async () => {
-    const route = await routeOf(kind, topology)
-    const client = route.client as unknown as { options: object; duplicate(...given: unknown[]): unknown }
+describe.each(ioredisWithoutSentinel)('%s, %s: a client with a command timeout', (clientName, topology) => {
+  it("a subscription that takes longer than the client's commandTimeout still delivers wake-ups", async () => {
+    const proxied = await connectWithProxies(clientName, topology)
+    const client = proxied.client as unknown as { options: object; duplicate(...args: unknown[]): unknown }
     const { options } = client
     if (topology === 'on one server') {
       // Only the duplicate inherits the timeout, since the commands of the client may be slow on a busy machine.
-      const duplicate = client.duplicate.bind(client)
-      client.duplicate = (...given) => {
+      const createDuplicate = client.duplicate.bind(client)
+      client.duplicate = (...args) => {
         Object.assign(options, { commandTimeout: 700 })
-        const made = duplicate(...given)
+        const duplicate = createDuplicate(...args)
         Object.assign(options, { commandTimeout: undefined })
-        return made
+        return duplicate
       }
     } else Object.assign(options, { redisOptions: { commandTimeout: 700 }, slotsRefreshTimeout: 20_000 })
-    const here = new Listening(route)
-    here.each((proxy) => proxy.slow(1_000, 'toClient'))
-    const key = await here.waitedFor() // with a timeout there would be no subscription
-    const accepted = here.count('accepted')
-    const before = here.wakeUps
-    await here.store.release(makeGrant(key, 'a'))
-    await here.comes('a wake-up', () => here.wakeUps > before)
-    expect(here.count('accepted')).toBe(accepted)
-    await here.end()
+
+    // Each response takes 1,000 ms, so if the timeout of 700 ms applied, the subscription would never succeed.
+    const fixture = new WatchFixture(proxied)
+    fixture.forEachProxy((proxy) => proxy.slow(1_000, 'toClient'))
+    const key = await fixture.createKeyWithWaiter()
+    const acceptedBefore = fixture.countConnections('accepted')
+    const wakeUpsBefore = fixture.wakeUps
+
+    await fixture.store.release(makeGrant(key, 'a'))
+
+    await fixture.advanceUntil('a wake-up', () => fixture.wakeUps > wakeUpsBefore)
+    expect(fixture.countConnections('accepted')).toBe(acceptedBefore)
+    await fixture.close()
   })
 })
 
-describe.concurrent.each(topologyClientKinds)('$name: the connection for wake-ups, through Sentinel', ({ name }) => {
+describe.concurrent.each(topologyClientKinds)('$name, with a Sentinel failover', ({ name }) => {
   it(
-    'after a failover the connection for wake-ups goes to the new primary, and the waiter is woken',
+    'after a failover, the Pub/Sub connection moves to the new primary without a probe, and the waiter is woken',
     async () => {
-      const failing = await RedisReplication.start()
+      const sentinels = await RedisReplication.start()
       const clock = new VirtualClock()
-      const here = new Listening(await routeOf(name, 'through Sentinel', failing), clock)
+      const fixture = new WatchFixture(await connectWithProxies(name, 'through Sentinel', sentinels), clock)
       /** The clock moves so little that no probe is due. */
-      const comes = (what: string, condition: () => boolean) =>
-        waitUntil(what, async () => {
-          await clock.advance(2)
-          return condition()
-        })
+      const advanceSlowlyUntil = (description: string, condition: () => boolean) =>
+        fixture.advanceUntil(description, condition, 2)
       const startMs = clock.monoMs()
-      const key = await here.waitedFor()
-      const [primary, replica] = failing.servers as [RedisServer, RedisServer]
+      const key = await fixture.createKeyWithWaiter()
+      const [primary, replica] = sentinels.servers as [RedisServer, RedisServer]
       await waitUntil(
         'the record on the replica',
         async () => (await redisCli(replica.port, 'exists', `holdfast:${key}`)) === '1',
       )
-      const before = here.wakeUps
+
+      const wakeUpsBeforeFailover = fixture.wakeUps
       await primary.kill()
-      await failing.failOverTo(replica)
+      await sentinels.failOverTo(replica)
       // node-redis may miss the message of its sentinel, and then finds the new primary at its next command.
-      await waitUntil('an answer of the new primary', () => here.store.inspect(key).catch(() => undefined))
-      await comes('a wake-up after the failover', () => here.wakeUps > before)
-      const then = here.wakeUps
-      await waitUntil('the release', () => here.store.release(makeGrant(key, 'a')).catch(() => undefined))
-      await comes('a wake-up from the new primary', () => here.wakeUps > then)
-      expect(clock.monoMs() - startMs).toBeLessThan(5_000)
-      await here.end()
-      await failing.stop()
+      await waitUntil('an answer of the new primary', () => fixture.store.inspect(key).catch(() => undefined))
+      await advanceSlowlyUntil('a wake-up after the failover', () => fixture.wakeUps > wakeUpsBeforeFailover)
+
+      const wakeUpsBeforeRelease = fixture.wakeUps
+      await waitUntil('the release', () => fixture.store.release(makeGrant(key, 'a')).catch(() => undefined))
+      await advanceSlowlyUntil('a wake-up from the new primary', () => fixture.wakeUps > wakeUpsBeforeRelease)
+      expect(clock.monoMs() - startMs).toBeLessThan(5_000) // The interval of the probes.
+
+      await fixture.close()
+      await sentinels.stop()
     },
     FAILOVER_TEST_TIMEOUT_MS,
   )
 })
 
-describe('a wake-up', () => {
-  const bench = RedisFixture.forSuite()
+describe('an early wake-up', () => {
+  const fixture = RedisFixture.forSuite()
 
-  it('a wake-up that arrives before the answer to the acquire is not lost', async () => {
-    const proxy = await bench.startProxy()
-    const straight = bench.port
-    const client = (await bench.connect(getClientKind('ioredis 6'), proxy.port)) as unknown as Redis
+  it('a wake-up that arrives before the response to the acquire is not lost', async () => {
+    // Here the commands go through the proxy, and the Pub/Sub connection goes directly to Redis.
+    const proxy = await fixture.startProxy()
+    const directPort = fixture.port
+    const client = (await fixture.connect(getClientKind('ioredis 6'), proxy.port)) as unknown as Redis
     client.duplicate = () => {
-      const own = new Redis({ port: straight, autoResubscribe: false })
-      own.on('error', () => {})
-      return own
+      const subscriber = new Redis({ port: directPort, autoResubscribe: false })
+      subscriber.on('error', () => {})
+      return subscriber
     }
-    const store = bench.closeAfterSuite(redisStore(client))
-    const other = await bench.createStore()
+    const waiterStore = fixture.closeAfterSuite(redisStore(client))
+    const holderStore = await fixture.createStore()
     const key = uniqueName()
-    const ending = new AbortController()
-    const woken = (claim: string) => store.watch(key, { claim, signal: ending.signal })[Symbol.asyncIterator]().next()
-    await acquireOrThrow(other, key, 'a')
-    await store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
-    await woken('b') // the channel is open from now on
-    await store.withdraw(key, 'b')
+    const abortController = new AbortController()
+    const waitForWakeUp = (claim: string) =>
+      waiterStore.watch(key, { claim, signal: abortController.signal })[Symbol.asyncIterator]().next()
+    await acquireOrThrow(holderStore, key, 'a')
 
+    // Claim `b` only opens the channel, because a new subscription would wake `c` in any case.
+    await waiterStore.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
+    await waitForWakeUp('b')
+    await waiterStore.withdraw(key, 'b')
+
+    // Redis queues `c`, but the proxy holds back the response until the release has sent the wake-up.
     proxy.hang('toClient')
-    const refused = store.acquire(makeAcquireRequest(key, 'c', { queue: { pollMs: 60_000 } }))
-    await waitUntil('the place in the queue', async () => (await other.inspect(key))?.waiters.length === 1)
-    await other.release(makeGrant(key, 'a'))
-    const listener = new Redis({ port: straight })
-    await listener.publish(`holdfast:${key}`, '?') // messages arrive in order: the wake-up has been delivered
-    listener.disconnect()
+    const acquiring = waiterStore.acquire(makeAcquireRequest(key, 'c', { queue: { pollMs: 60_000 } }))
+    await waitUntil('the place in the queue', async () => (await holderStore.inspect(key))?.waiters.length === 1)
+    await holderStore.release(makeGrant(key, 'a'))
+    const publisher = new Redis({ port: directPort })
+    await publisher.publish(`holdfast:${key}`, '?') // Messages arrive in order, so the wake-up has been delivered.
+    publisher.disconnect()
     proxy.heal()
-    expect(await refused).toMatchObject({ is: 'held' })
-    await woken('c')
-    ending.abort()
+
+    expect(await acquiring).toMatchObject({ is: 'held' })
+    await waitForWakeUp('c')
+    abortController.abort()
   })
 })
 
-it('a replaced connection that comes up late, and a second close of one store, do not disturb the other stores', () => {
-  const opened: SubscriberEvents[] = []
-  const open = (events: SubscriberEvents) => {
-    opened.push(events)
+it('a store that reports a half-open connection twice replaces it once, and a late onUp of the old one is ignored', () => {
+  const openedConnections: SubscriberEvents[] = []
+  const openFakeConnection = (events: SubscriberEvents) => {
+    openedConnections.push(events)
     return { subscribe: async () => {}, unsubscribe: async () => {}, close() {} }
   }
-  const [client, onUp] = [{}, vi.fn()]
-  const leaving = listenOnSharedConnection(client, open, { onUp() {}, onMessage() {} })
-  listenOnSharedConnection(client, open, { onUp, onMessage() {} })
-  leaving.close(true)
-  leaving.close(true)
-  for (const events of opened) events.onUp()
-  expect([opened.length, onUp.mock.calls.length]).toEqual([2, 1])
+  const client = {}
+  const onUpOfOtherStore = vi.fn()
+  const reportingStore = listenOnSharedConnection(client, openFakeConnection, { onUp() {}, onMessage() {} })
+  listenOnSharedConnection(client, openFakeConnection, { onUp: onUpOfOtherStore, onMessage() {} })
+
+  // `true` reports the connection as half-open. Afterwards, both the old and the new connection come up.
+  reportingStore.close(true)
+  reportingStore.close(true)
+  for (const events of openedConnections) events.onUp()
+
+  expect(openedConnections).toHaveLength(2)
+  expect(onUpOfOtherStore).toHaveBeenCalledTimes(1)
 })
 
-it('node-redis through Sentinel subscribes again after a refusal, and not when only a replica changes', async () => {
+it('node-redis with Sentinel can subscribe after a rejected subscription, and stays subscribed when a replica is added', async () => {
   const replication = await RedisReplication.start()
   onTestFinished(() => replication.stop())
   const { client, close } = await getClientKind('node-redis 6').sentinel(replication)
   onTestFinished(close)
-  const [port, events] = [await replication.readPrimaryPort(), { onUp: vi.fn(), onMessage: vi.fn() }]
+  const primaryPort = await replication.readPrimaryPort()
+  const events = { onUp: vi.fn(), onMessage: vi.fn() }
   const subscriber = createDriver(client).subscriber(false, events)
   onTestFinished(() => subscriber.close())
-  await redisCli(port, 'acl', 'setuser', 'default', 'resetchannels', '&__sentinel__:hello')
+
+  // Forbids every channel except the one that the sentinels need.
+  await redisCli(primaryPort, 'acl', 'setuser', 'default', 'resetchannels', '&__sentinel__:hello')
   await expect(subscriber.subscribe('news')).rejects.toThrow('NOPERM')
-  await redisCli(port, 'acl', 'setuser', 'default', 'allchannels')
+
+  await redisCli(primaryPort, 'acl', 'setuser', 'default', 'allchannels')
   await subscriber.subscribe('news')
-  ;(client as unknown as EventEmitter).emit('topology-change', { type: 'REPLICA_ADD' })
-  await redisCli(port, 'publish', 'news', 'hello')
+
+  const sentinelClient = client as unknown as EventEmitter
+  sentinelClient.emit('topology-change', { type: 'REPLICA_ADD' })
+  await redisCli(primaryPort, 'publish', 'news', 'hello')
   await waitUntil('the message', () => events.onMessage.mock.calls.length > 0)
 })
