@@ -148,7 +148,7 @@ it('a write-only process that invalidated on the old primary clears the cache wh
   await waitUntil('the new value', async () => (await versionOf(reader.rows.get(1))) === 2)
 })
 
-it('if the server hides its identity, a running process notices a snapshot by the number of the last message', async () => {
+it('if the server hides its identity, a running process still drops the entries after a restart from a snapshot', async () => {
   captureWarnings()
   const server = await startServer(...USER_WITHOUT_INFO_ARGS)
   const table = new Table()
@@ -167,6 +167,29 @@ it('if the server hides its identity, a running process notices a snapshot by th
   await server.kill()
   await server.start()
   await client.ping()
+
+  expect(await versionOf(rows.get(1))).toBe(2)
+})
+
+it('if the server hides its identity, a process notices restored data by the number of the last message', async () => {
+  captureWarnings()
+  const server = await startServer(...USER_WITHOUT_INFO_ARGS)
+  const table = new Table()
+  const client = connect(server.port, { ...USER, enableReadyCheck: false })
+  const clock = new VirtualClock()
+  const { rows } = openProcess(client, table, { clock })
+  await rows.getMany([1, 2])
+  const entryAndMessageKeys = ['holdfast:cache:{rows:1}', 'holdfast:cache:{meta}:changes']
+  const backup = await client.mget(entryAndMessageKeys)
+
+  // After a second, the next read checks the status, and sees the invalidation's message number.
+  await rows.update(1, async () => table.write(1))
+  clock.block(1_000)
+  await rows.get(2)
+
+  // A disconnect would clear the cache by itself, so the keys are restored without a restart.
+  for (const [i, key] of entryAndMessageKeys.entries()) await client.set(key, backup[i] as string)
+  clock.block(1_000)
 
   expect(await versionOf(rows.get(1))).toBe(2)
 })

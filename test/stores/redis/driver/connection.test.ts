@@ -181,7 +181,9 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
 
     connection.close()
 
-    await test.expect(waitingCall).rejects.toMatchObject({ outcome: 'none', message: /has been closed/ })
+    await test
+      .expect(waitingCall)
+      .rejects.toMatchObject({ outcome: 'none', message: test.expect.stringMatching(/has been closed/) })
   })
 
   it.for(clientKinds)('$name: with a wrong port, the first errors name the refused address', async (kind, test) => {
