@@ -2,6 +2,6 @@
 import { defineSharedPoolTests } from '../../../faults/shared-pool/cases.js'
 import { PostgresFixture } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 
-defineSharedPoolTests('postgres', () => bench.server.url)
+defineSharedPoolTests('postgres', () => fixture.server.url)

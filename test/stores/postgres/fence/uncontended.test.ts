@@ -1,4 +1,8 @@
-// The fast path of the check on Postgres: what an uncontended check costs, and when that path must give way.
+// The fast path of the fence's check on Postgres: how many statements an uncontended check sends, and when it must fall
+// back to the slow path.
+//
+// Besides the row lock, a check takes three advisory locks: the resource lock, and two shared "marks" that show its
+// token to other sessions. A transaction takes them for at most 64 resources. See fence/locks-sql.ts in the source.
 
 import type pg from 'pg'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
@@ -15,251 +19,326 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { createPgPool } from '../clients.js'
 import { captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
-const fence = postgresFence()
-const concurrent = postgresFence({ concurrent: true })
+const LOCKS_PER_RESOURCE = 3
+const SERIALIZATION_FAILURE = '40001'
 
-beforeAll(() => fence.install(bench.createPool()))
+const fixture = PostgresFixture.forSuite()
+const fence = postgresFence()
+const concurrentFence = postgresFence({ concurrent: true })
+
+beforeAll(() => fence.install(fixture.createPool()))
 
 async function begin(isolation = 'read committed'): Promise<pg.PoolClient> {
-  const tx = await bench.connect()
+  const tx = await fixture.connect()
   await tx.query(`begin isolation level ${isolation}`)
   onTestFinished(async () => void (await tx.query('rollback')))
   return tx
 }
 
-/** A wrapper that calls `after` with the text of each statement. Like an ORM, it hides the transaction status. */
-const observed = (tx: pg.PoolClient, after: (text: string) => unknown) => ({
+/**
+ * Wraps `tx` so that `hook` runs after each statement, before the fence sees the result. Like an ORM, the wrapper hides
+ * the transaction status.
+ */
+const afterEachStatement = (tx: pg.PoolClient, hook: (text: string) => unknown) => ({
   async query(text: string, values?: unknown[]) {
     const result = await tx.query(text, values)
-    await after(text)
+    await hook(text)
     return result
   },
 })
 
-const advisoryLocks = async (tx: pg.PoolClient): Promise<unknown[]> => {
-  const own =
+const readAdvisoryLocks = async (tx: pg.PoolClient): Promise<unknown[]> => {
+  const ownLocksSql =
     "select objsubid, classid, objid, mode from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()"
-  return (await tx.query(`${own} order by 1, 2, 3`)).rows
+  return (await tx.query(`${ownLocksSql} order by 1, 2, 3`)).rows
 }
 
+// Without the transaction status, the fence needs another statement to find out whether a transaction is open.
 describe.each([
-  { client: 'pg', extra: 0 },
-  { client: 'a client that hides its transaction status', extra: 1 },
-])('the statements of an uncontended check with $client', ({ extra }) => {
-  async function counts(check: (pool: never, tx: pg.PoolClient, grant: Grant) => Promise<unknown>) {
-    const [key, session] = [uniqueName(), await bench.connect()]
+  { client: 'pg', extraStatements: 0 },
+  { client: 'a client that hides its transaction status', extraStatements: 1 },
+])('the statements of an uncontended check with $client', ({ extraStatements }) => {
+  /** Runs `check` three times on one key, and counts its statements other than BEGIN and COMMIT. */
+  async function countStatements(check: (pool: never, tx: pg.PoolClient, grant: Grant) => Promise<unknown>) {
+    const key = uniqueName()
+    const session = await fixture.connect()
     let count = 0
     const tx = {
-      ...observed(session, (text) => (count += Number(!/^(begin|commit)$/.test(text)))),
-      ...(extra === 0 && { getTransactionStatus: () => Reflect.get(session, 'getTransactionStatus').call(session) }),
+      ...afterEachStatement(session, (text) => (count += Number(!/^(begin|commit)$/.test(text)))),
+      ...(extraStatements === 0 && {
+        getTransactionStatus: () => Reflect.get(session, 'getTransactionStatus').call(session),
+      }),
       on() {},
       release() {},
     }
-    // The first transaction of a pool also starts a migration, which is not counted.
-    const idle = { query: async () => ({ rows: [] }), on() {}, release() {} }
-    const countOf = async (token: number) => {
+    // The first transaction of a pool also starts a migration. It gets this stub, so that it is not counted.
+    const stubConnection = { query: async () => ({ rows: [] }), on() {}, release() {} }
+
+    const countForToken = async (token: number) => {
       const connections = [tx]
       count = 0
-      const pool = { connect: async () => connections.pop() ?? idle, query: idle.query }
+      const pool = { connect: async () => connections.pop() ?? stubConnection, query: stubConnection.query }
       await check(pool as never, tx as never, makeGrant(key, 'a', token))
       return count
     }
-    return { newKey: await countOf(1), newToken: await countOf(2), repeatedToken: await countOf(2) }
+    return { newKey: await countForToken(1), newToken: await countForToken(2), repeatedToken: await countForToken(2) }
   }
 
-  const admitting = (through: typeof fence) => async (_: never, tx: pg.PoolClient, grant: Grant) => {
+  const admitWith = (testedFence: typeof fence) => async (_: never, tx: pg.PoolClient, grant: Grant) => {
     await tx.query('begin')
-    await through.admit(tx, grant)
+    await testedFence.admit(tx, grant)
     await tx.query('commit')
   }
-  const short = 1 + extra
+
+  const fastPathCount = 1 + extraStatements
+  const fastPathOnly = { newKey: fastPathCount, newToken: fastPathCount, repeatedToken: fastPathCount }
 
   it('admit needs only the fast path', async () => {
-    expect(await counts(admitting(fence))).toEqual({ newKey: short, newToken: short, repeatedToken: short })
+    expect(await countStatements(admitWith(fence))).toEqual(fastPathOnly)
   })
 
-  it('admit with concurrent needs only the fast path', async () => {
-    expect(await counts(admitting(concurrent))).toEqual({ newKey: short, newToken: short, repeatedToken: short })
+  it('admit with the concurrent option needs only the fast path', async () => {
+    expect(await countStatements(admitWith(concurrentFence))).toEqual(fastPathOnly)
   })
 
-  it('transaction needs only the fast path', async () => {
-    const counted = await counts((pool, _, grant) => fence.transaction(pool, grant))
-    expect(counted).toEqual({ newKey: short, newToken: short, repeatedToken: short })
+  it('fence.transaction needs only the fast path', async () => {
+    expect(await countStatements((pool, _, grant) => fence.transaction(pool, grant))).toEqual(fastPathOnly)
   })
 })
 
-it('the fast path takes the same advisory lock and marks as the full check', async () => {
+it('the fast path takes the same advisory locks as the slow path', async () => {
+  // Each mark shows 31 bits of the token, and this token has bits in both.
   const grant = makeGrant(uniqueName(), 'a', 2 ** 50 + 5)
-  const locksAt = async (isolation: string) => {
+  const admitAndReadLocks = async (isolation: string) => {
     const tx = await begin(isolation)
     await fence.admit(tx, grant)
-    return advisoryLocks(tx).finally(() => tx.query('rollback'))
+    return readAdvisoryLocks(tx).finally(() => tx.query('rollback'))
   }
-  const locks = await locksAt('read committed')
-  expect(locks).toHaveLength(3)
-  expect(locks).toEqual(await locksAt('repeatable read'))
+
+  const fastPathLocks = await admitAndReadLocks('read committed')
+
+  expect(fastPathLocks).toHaveLength(LOCKS_PER_RESOURCE)
+  // Above READ COMMITTED, this check takes the slow path.
+  expect(fastPathLocks).toEqual(await admitAndReadLocks('repeatable read'))
 })
 
-it('a resource that is admitted repeatedly counts once among the 64 with advisory locks', async () => {
-  const [tx, grant] = [await begin(), makeGrant(uniqueName(), 'a')]
+it('a resource that is admitted repeatedly counts once toward the limit of 64 with advisory locks', async () => {
+  const tx = await begin()
+  const grant = makeGrant(uniqueName(), 'a')
+
   for (let i = 0; i < 64; i++) await fence.admit(tx, grant)
   await fence.admit(tx, makeGrant(uniqueName(), 'a'))
-  expect(await advisoryLocks(tx)).toHaveLength(6)
+
+  expect(await readAdvisoryLocks(tx)).toHaveLength(2 * LOCKS_PER_RESOURCE)
 })
 
-it('behind a row lock of Holdfast 0.3.0, the fast path does not wait, so that the waiter can find its blocker', async () => {
-  const [key, old, next] = [uniqueName(), await begin(), await begin()]
-  await fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))
-  await old.query('select from holdfast_fence where resource = $1 for share', [key])
-  await next.query("set local lock_timeout = '10s'")
+// Only the slow path looks for frozen blockers, so that is where a new holder must wait.
+it('the fast path does not wait for a row that Holdfast 0.3.0 has locked without an advisory lock', async () => {
+  const key = uniqueName()
+  const oldHolderTx = await begin()
+  const newHolderTx = await begin()
+  await fence.transaction(fixture.createPool(), makeGrant(key, 'a', 1))
+  await oldHolderTx.query('select from holdfast_fence where resource = $1 for share', [key])
+
+  // The old holder commits only after the fast path has returned. A fast path that waited would hit the lock timeout.
+  await newHolderTx.query("set local lock_timeout = '10s'")
   await fence.admit(
-    observed(next, () => old.query('commit')),
+    afterEachStatement(newHolderTx, () => oldHolderTx.query('commit')),
     makeGrant(key, 'b', 2),
   )
-  await next.query('commit')
-  await expect(fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))).rejects.toThrow(StaleTokenError)
+  await newHolderTx.query('commit')
+
+  await expect(fence.transaction(fixture.createPool(), makeGrant(key, 'a', 1))).rejects.toThrow(StaleTokenError)
 })
 
 it.each([
   { token: 1, claim: 'b', code: 'STALE_TOKEN' },
   { token: 2, claim: 'b', code: 'STALE_TOKEN' },
   { token: 3, claim: 'b', code: undefined },
-])('after waiting for an uncommitted first row of Holdfast 0.3.0, the tokens are compared: %j', async (asked) => {
-  const [key, old, next] = [uniqueName(), await begin(), await begin()]
+])('a check that waited for Holdfast 0.3.0 to insert token 2 compares its own token with it: %j', async (example) => {
+  const key = uniqueName()
+  const insertingTx = await begin()
+  const waitingTx = await begin()
+  // Like Holdfast 0.3.0, `fence.statement` takes no advisory lock.
   const { sql, params } = fence.statement(makeGrant(key, 'a', 2))
-  await old.query(sql, [...params])
-  const admitting = captureError(concurrent.admit(next, makeGrant(key, asked.claim, asked.token)))
-  await waitUntil('a wait', async () => (await bench.server.sql('select from pg_locks where not granted')).length)
-  await old.query('commit')
-  expect(((await admitting) as StaleTokenError | undefined)?.code).toBe(asked.code)
+  await insertingTx.query(sql, [...params])
+
+  const admitError = captureError(concurrentFence.admit(waitingTx, makeGrant(key, example.claim, example.token)))
+  await waitUntil('a wait', async () => (await fixture.server.sql('select from pg_locks where not granted')).length)
+  await insertingTx.query('commit')
+
+  expect(((await admitError) as StaleTokenError | undefined)?.code).toBe(example.code)
 })
 
 it.each([
-  { isBlocked: true, code: '40001' },
+  { isBlocked: true, code: SERIALIZATION_FAILURE },
   { isBlocked: false, code: undefined },
-])('at REPEATABLE READ, a new holder fails only if the old one commits after the first step: %j', async (example) => {
-  const [key, old, next] = [uniqueName(), await begin(), await begin('repeatable read')]
-  await fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))
-  if (example.isBlocked) await concurrent.admit(old, makeGrant(key, 'a', 1))
-  const tx: PostgresTransaction = observed(next, () => old.query('commit'))
-  const error = await captureError(fence.admit(tx, makeGrant(key, 'b', 2)))
+])('at REPEATABLE READ, a new holder fails only if the old one commits after its snapshot: %j', async (example) => {
+  const key = uniqueName()
+  const oldHolderTx = await begin()
+  const newHolderTx = await begin('repeatable read')
+  await fence.transaction(fixture.createPool(), makeGrant(key, 'a', 1))
+  if (example.isBlocked) await concurrentFence.admit(oldHolderTx, makeGrant(key, 'a', 1))
+
+  // The old holder commits after the new holder's first statement, which takes the snapshot.
+  const hookedTx: PostgresTransaction = afterEachStatement(newHolderTx, () => oldHolderTx.query('commit'))
+  const error = await captureError(fence.admit(hookedTx, makeGrant(key, 'b', 2)))
+
   expect((error as pg.DatabaseError | undefined)?.code).toBe(example.code)
 })
 
-it('with concurrent, only the wait takes the exclusive lock after the fast path has failed', async () => {
-  const [key, first, second] = [uniqueName(), await begin(), await begin()]
-  await fence.transaction(bench.createPool(), makeGrant(key, 'a', 1))
-  await fence.admit(first, makeGrant(key, 'b', 2))
-  const marksOnly: boolean[] = []
-  const tx = observed(second, async () => {
-    await first.query('rollback')
-    marksOnly.push(!JSON.stringify(await advisoryLocks(second)).includes('ExclusiveLock'))
+it('if the fast path of a concurrent check fails, only its waiting statement takes the exclusive lock', async () => {
+  const key = uniqueName()
+  const blockingTx = await begin()
+  const checkingTx = await begin()
+  await fence.transaction(fixture.createPool(), makeGrant(key, 'a', 1))
+  await fence.admit(blockingTx, makeGrant(key, 'b', 2))
+
+  // The blocker makes the fast path fail, and rolls back right after it.
+  const hadExclusiveLock: boolean[] = []
+  const hookedTx = afterEachStatement(checkingTx, async () => {
+    await blockingTx.query('rollback')
+    hadExclusiveLock.push(JSON.stringify(await readAdvisoryLocks(checkingTx)).includes('ExclusiveLock'))
   })
-  await concurrent.admit(tx, makeGrant(key, 'b', 2))
-  expect(marksOnly.slice(0, 3)).toEqual([true, true, false])
+  await concurrentFence.admit(hookedTx, makeGrant(key, 'b', 2))
+
+  // The statements are the fast path, the attempt that never waits, and the wait.
+  expect(hadExclusiveLock.slice(0, 3)).toEqual([false, false, true])
 })
 
-it('admit rejects if a commit that was sent earlier ends the transaction before the fast path', async () => {
+it('admit rejects if an unawaited commit ends the transaction before the fast path runs', async () => {
   const tx = await begin()
   const committing = tx.query('commit')
+
   await expect(fence.admit(tx, makeGrant(uniqueName(), 'a'))).rejects.toThrow(InvalidArgumentError)
   await committing
 })
 
-it.each(['PgBouncer', 'Pgpool-II'])('behind %s, transactions are fenced and can use savepoints', async (name) => {
-  const primary = bench.server
+it.each(['PgBouncer', 'Pgpool-II'])('behind %s, transactions are fenced and can use savepoints', async (proxyName) => {
+  const primary = fixture.server
   const standby =
-    name === 'Pgpool-II' ? await PostgresServer.start({ standbyOf: { primary, name: 'other' } }) : undefined
+    proxyName === 'Pgpool-II' ? await PostgresServer.start({ standbyOf: { primary, name: 'other' } }) : undefined
   onTestFinished(() => standby?.stop())
   const proxy = await (standby ? PgpoolII.start(primary, standby) : PgBouncer.start(primary))
   onTestFinished(() => proxy.stop())
-  const [key, pool] = [uniqueName(), createPgPool(proxy.url, { max: 2 })]
+  const key = uniqueName()
+  const pool = createPgPool(proxy.url, { max: 2 })
   onTestFinished(() => pool.end())
+
   const write = (token: number) => fence.transaction(pool, makeGrant(key, 'a', token), (tx) => tx.query('savepoint a'))
   for (const token of [1, 1, 2]) await write(token)
+
   await expect(write(1)).rejects.toThrow(StaleTokenError)
   await expect(fence.admit(pool, makeGrant(uniqueName(), 'a'))).rejects.toThrow(InvalidArgumentError)
 })
 
-it('admit on a pool rejects, and leaves the token unchanged', async () => {
-  const [key, pool] = [uniqueName(), bench.createPool()]
+it('admit rejects a pool in place of a transaction, and does not store the token', async () => {
+  const key = uniqueName()
+  const pool = fixture.createPool()
+
   await expect(fence.admit(pool, makeGrant(key, 'b', 9))).rejects.toThrow(InvalidArgumentError)
+
   expect(await fence.transaction(pool, makeGrant(key, 'a', 6), () => 'admitted')).toBe('admitted')
 })
 
+// A fence object remembers the last token that it admitted for each resource. A concurrent check of that token first
+// tries a fast path that takes shared locks.
 describe('a token that the fence object has admitted before', () => {
-  async function remembered(): Promise<Grant> {
+  async function admitNewGrant(): Promise<Grant> {
     const grant = makeGrant(uniqueName(), 'a', 2 ** 50)
-    await concurrent.transaction(bench.createPool(), grant)
+    await concurrentFence.transaction(fixture.createPool(), grant)
     return grant
   }
-  const nextOf = ({ key, token }: Grant): Grant => makeGrant(key, 'b', token + 1)
-  const untilWaiting = (count: number) =>
-    waitUntil('waits', async () => (await bench.server.sql('select from pg_locks where not granted')).length >= count)
 
-  /** Admits the grant, and calls `between` after the first statement. Returns the advisory locks at that moment. */
-  async function admitAround(grant: Grant, between: () => unknown = () => {}) {
+  const nextGrantAfter = ({ key, token }: Grant): Grant => makeGrant(key, 'b', token + 1)
+  const waitForLockWaits = (count: number) =>
+    waitUntil('waits', async () => (await fixture.server.sql('select from pg_locks where not granted')).length >= count)
+
+  /** Admits the grant, and calls `afterFastPath` after the first statement. `locks` are its advisory locks by then. */
+  async function admitWithPause(grant: Grant, afterFastPath: () => unknown = () => {}) {
     const tx = await begin()
     let locks: unknown[] | undefined
-    const pausing = observed(tx, async () => {
+    const pausingTx = afterEachStatement(tx, async () => {
       if (locks !== undefined) return
-      locks = await advisoryLocks(tx)
-      await between()
+      locks = await readAdvisoryLocks(tx)
+      await afterFastPath()
     })
-    const error = await captureError(concurrent.admit(pausing, grant))
+
+    const error = await captureError(concurrentFence.admit(pausingTx, grant))
     await tx.query('commit')
+
     if (error !== undefined) expect(error).toBeInstanceOf(StaleTokenError)
     return { locks, isStale: error instanceof StaleTokenError }
   }
 
-  it('a repeated token takes the same locks as the full check, and shares them', async () => {
-    const [grant, short, full] = [await remembered(), await begin(), await begin()]
-    await concurrent.admit(short, grant)
-    const locking = 'select from holdfast_fence where resource = $1 for no key update nowait'
-    await expect(bench.server.sql(locking, [grant.key])).rejects.toThrow('could not obtain lock')
-    await postgresFence({ concurrent: true }).admit(full, grant)
-    expect(await advisoryLocks(short)).toHaveLength(3)
-    expect(await advisoryLocks(short)).toEqual(await advisoryLocks(full))
+  it('a repeated token takes the same locks as the slow path, and shares them', async () => {
+    const grant = await admitNewGrant()
+    const fastPathTx = await begin()
+    const slowPathTx = await begin()
+
+    await concurrentFence.admit(fastPathTx, grant)
+    const lockRowSql = 'select from holdfast_fence where resource = $1 for no key update nowait'
+    await expect(fixture.server.sql(lockRowSql, [grant.key])).rejects.toThrow('could not obtain lock')
+
+    // A new fence object does not remember the token, so it takes the slow path.
+    await postgresFence({ concurrent: true }).admit(slowPathTx, grant)
+    expect(await readAdvisoryLocks(fastPathTx)).toHaveLength(LOCKS_PER_RESOURCE)
+    expect(await readAdvisoryLocks(fastPathTx)).toEqual(await readAdvisoryLocks(slowPathTx))
   })
 
   it('a repeated token locks no other resource, even if the server scans the table', async () => {
-    const [grant, tx] = [await remembered(), await begin()]
-    await remembered()
-    await bench.server.sql('update holdfast_fence set token = token where resource = $1', [grant.key])
+    const grant = await admitNewGrant()
+    const tx = await begin()
+    // Another resource has the same token and claim. The update moves the grant's row behind that one in the table.
+    await admitNewGrant()
+    await fixture.server.sql('update holdfast_fence set token = token where resource = $1', [grant.key])
     await tx.query('set local enable_indexscan = off; set local enable_bitmapscan = off')
-    const sent: string[] = []
-    await concurrent.admit(
-      observed(tx, (text) => sent.push(text)),
+
+    const statements: string[] = []
+    await concurrentFence.admit(
+      afterEachStatement(tx, (text) => statements.push(text)),
       grant,
     )
-    expect([sent.length, (await advisoryLocks(tx)).length]).toEqual([2, 3])
+
+    expect(statements).toHaveLength(2) // the fast path, and the query for the transaction's id
+    expect(await readAdvisoryLocks(tx)).toHaveLength(LOCKS_PER_RESOURCE)
   })
 
-  it('a repeated token gets the idle limit of transaction, and advisory locks for only 64 resources', async () => {
-    const [pool, grants] = [bench.createPool(), Array.from({ length: 66 }, () => makeGrant(uniqueName(), 'a'))]
+  it('with repeated tokens, fence.transaction sets its idle limit, and takes advisory locks for only 64', async () => {
+    const pool = fixture.createPool()
+    const grants = Array.from({ length: 66 }, () => makeGrant(uniqueName(), 'a'))
     await fence.transaction(pool, grants)
-    expect(await fence.transaction(pool, grants, advisoryLocks)).toHaveLength(3 * 64)
-    const show = (tx: pg.PoolClient) => tx.query('show idle_in_transaction_session_timeout')
-    expect(Object.values((await fence.transaction(pool, grants.slice(0, 1), show)).rows[0])).toEqual(['30s'])
+
+    expect(await fence.transaction(pool, grants, readAdvisoryLocks)).toHaveLength(LOCKS_PER_RESOURCE * 64)
+
+    const showIdleLimit = (tx: pg.PoolClient) => tx.query('show idle_in_transaction_session_timeout')
+    const { rows } = await fence.transaction(pool, grants.slice(0, 1), showIdleLimit)
+    expect(Object.values(rows[0])).toEqual(['30s'])
   })
 
   it('a repeated token is rejected outside a transaction, and sets no marks on an unguarded connection', async () => {
-    const [grant, tx] = [await remembered(), await begin()]
-    await expect(concurrent.admit(await bench.connect(), grant)).rejects.toThrow(InvalidArgumentError)
-    const printed = captureWarnings()
+    const grant = await admitNewGrant()
+    const tx = await begin()
+
+    await expect(concurrentFence.admit(await fixture.connect(), grant)).rejects.toThrow(InvalidArgumentError)
+
+    // The fence cannot guard postgres.js behind a wrapper. Only then does it go by the `application_name`.
+    const warnings = captureWarnings()
     await tx.query("set local application_name = 'postgres.js'")
-    // Only a wrapper, which hides its driver, is judged by that name.
-    await concurrent.admit({ query: tx.query.bind(tx) }, grant)
-    expect(await advisoryLocks(tx)).toHaveLength(1)
-    expect(printed).toEqual([expect.stringContaining('HOLDFAST_UNGUARDED_TRANSACTION')])
+    await concurrentFence.admit({ query: tx.query.bind(tx) }, grant)
+
+    expect(await readAdvisoryLocks(tx)).toHaveLength(1) // only the resource lock
+    expect(warnings).toEqual([expect.stringContaining('HOLDFAST_UNGUARDED_TRANSACTION')])
   })
 
-  it('admit without concurrent locks exclusively after transaction has admitted the token', async () => {
-    const [grant, tx] = [makeGrant(uniqueName(), 'a'), await begin()]
-    await fence.transaction(bench.createPool(), grant)
+  it('admit without concurrent locks exclusively, even after fence.transaction has admitted the token', async () => {
+    const grant = makeGrant(uniqueName(), 'a')
+    const tx = await begin()
+    await fence.transaction(fixture.createPool(), grant)
+
     await fence.admit(tx, grant)
-    expect(await advisoryLocks(tx)).toContainEqual(expect.objectContaining({ mode: 'ExclusiveLock' }))
+
+    expect(await readAdvisoryLocks(tx)).toContainEqual(expect.objectContaining({ mode: 'ExclusiveLock' }))
   })
 
   it.each([
@@ -268,83 +347,118 @@ describe('a token that the fence object has admitted before', () => {
     { change: 'update holdfast_fence set token = 1', isStale: false },
     { change: 'delete from holdfast_fence', isStale: false },
   ])(
-    'the row decides about a repeated token, which takes no shared lock after: $change',
+    'after $change, the fast path takes no lock, and a repeated token is compared with the current row',
     async ({ change, isStale }) => {
-      const grant = await remembered()
-      await bench.server.sql(`${change} where resource = $1`, [grant.key])
-      expect(await admitAround(grant)).toEqual({ locks: [], isStale })
-      await expect(fence.transaction(bench.createPool(), { ...grant, token: grant.token - 1 })).rejects.toThrow(
+      const grant = await admitNewGrant()
+      await fixture.server.sql(`${change} where resource = $1`, [grant.key])
+
+      expect(await admitWithPause(grant)).toEqual({ locks: [], isStale })
+
+      // In every case, the row now has at least the grant's token.
+      await expect(fence.transaction(fixture.createPool(), { ...grant, token: grant.token - 1 })).rejects.toThrow(
         StaleTokenError,
       )
     },
   )
 
   it.each(['commit', 'rollback'])(
-    'a repeated token obeys the %s of a new holder that has only the row lock',
-    async (end) => {
-      const [grant, next] = [await remembered(), await begin()]
-      const { sql, params } = fence.statement(nextOf(grant))
-      await next.query(sql, [...params])
-      expect(await admitAround(grant, () => next.query(end))).toMatchObject({ isStale: end === 'commit' })
+    'if a new holder has only the row lock, a repeated token is stale exactly if that holder commits: %s',
+    async (endStatement) => {
+      const grant = await admitNewGrant()
+      const newHolderTx = await begin()
+      const { sql, params } = fence.statement(nextGrantAfter(grant))
+      await newHolderTx.query(sql, [...params])
+
+      const outcome = await admitWithPause(grant, () => newHolderTx.query(endStatement))
+
+      expect(outcome).toMatchObject({ isStale: endStatement === 'commit' })
     },
   )
 
-  it('a repeated token is rejected if a new holder commits between the snapshot and the lock of its statement', async () => {
-    const [grant, tx, pausing] = [await remembered(), await begin(), await begin()]
-    await pausing.query('select pg_advisory_xact_lock(1)')
-    const pause = (text: string) => text.replace(' offset 0', ', pg_advisory_xact_lock(1) offset 0')
-    const admitting = captureError(concurrent.admit({ query: (text, values) => tx.query(pause(text), values) }, grant))
-    await untilWaiting(1)
-    await fence.transaction(bench.createPool(), nextOf(grant))
-    await pausing.query('commit')
-    expect(await admitting).toBeInstanceOf(StaleTokenError)
+  it("a repeated token is rejected if a new holder commits between the fast path's snapshot and its lock", async () => {
+    const grant = await admitNewGrant()
+    const oldHolderTx = await begin()
+    const pausingTx = await begin()
+
+    // The fast path is edited to wait for this test's advisory lock, after its snapshot and before its own locks.
+    await pausingTx.query('select pg_advisory_xact_lock(1)')
+    const addPause = (text: string) => text.replace(' offset 0', ', pg_advisory_xact_lock(1) offset 0')
+    const admitError = captureError(
+      concurrentFence.admit({ query: (text, values) => oldHolderTx.query(addPause(text), values) }, grant),
+    )
+    await waitForLockWaits(1)
+
+    await fence.transaction(fixture.createPool(), nextGrantAfter(grant))
+    await pausingTx.query('commit')
+
+    expect(await admitError).toBeInstanceOf(StaleTokenError)
   })
 
-  it('a repeated token does not pass a new holder between two slices of its wait', async () => {
-    const [grant, old, next] = [await remembered(), await begin(), await begin()]
-    await concurrent.admit(old, grant)
-    let late: Promise<unknown> | undefined
-    const waiter = {
+  // 1. An open transaction of the old holder blocks the new holder, whose first wait slice is shortened to 1 ms.
+  // 2. Between two slices, the old holder starts another transaction, and runs its fast path.
+  // 3. The first transaction commits, and the new holder continues.
+  it('a repeated token does not overtake a new holder between two slices of its wait', async () => {
+    const grant = await admitNewGrant()
+    const oldHolderTx = await begin()
+    const newHolderTx = await begin()
+    await concurrentFence.admit(oldHolderTx, grant)
+
+    let overtakingAttempt: Promise<unknown> | undefined
+    const hookedTx = {
       async query(text: string, values: unknown[]) {
-        const result = await next.query(text.replace(/(''lock_timeout'', '')\d+/, '$1 1'), values)
-        if (text.startsWith('do ') && late === undefined) {
+        const result = await newHolderTx.query(text.replace(/(''lock_timeout'', '')\d+/, '$1 1'), values)
+        // Each slice is a DO block.
+        if (text.startsWith('do ') && overtakingAttempt === undefined) {
           await new Promise((resolve) => {
-            late = admitAround(grant, () => old.query('commit').then(resolve))
+            overtakingAttempt = admitWithPause(grant, () => oldHolderTx.query('commit').then(resolve))
           })
         }
         return result
       },
     }
-    await fence.admit(waiter, nextOf(grant))
-    await next.query('commit')
-    expect(await late).toEqual({ locks: [], isStale: true })
+    await fence.admit(hookedTx, nextGrantAfter(grant))
+    await newHolderTx.query('commit')
+
+    expect(await overtakingAttempt).toEqual({ locks: [], isStale: true })
   })
 
-  it('at REPEATABLE READ, a new holder that repeats a rolled back token notices a commit after its snapshot', async () => {
-    const [grant, first, old] = [await remembered(), await begin('repeatable read'), await begin()]
-    await concurrent.admit(first, nextOf(grant))
-    await first.query('rollback')
-    await postgresFence({ concurrent: true }).admit(old, grant)
-    const retry = observed(await begin('repeatable read'), () => old.query('commit'))
-    await expect(concurrent.admit(retry, nextOf(grant))).rejects.toMatchObject({ code: '40001' })
+  it('at REPEATABLE READ, the retry of a rolled back token fails if the old holder commits meanwhile', async () => {
+    const grant = await admitNewGrant()
+    const rolledBackTx = await begin('repeatable read')
+    const oldHolderTx = await begin()
+    await concurrentFence.admit(rolledBackTx, nextGrantAfter(grant))
+    await rolledBackTx.query('rollback')
+    await postgresFence({ concurrent: true }).admit(oldHolderTx, grant)
+
+    // The old holder commits after the retry's first statement, which takes the snapshot.
+    const retryTx = afterEachStatement(await begin('repeatable read'), () => oldHolderTx.query('commit'))
+
+    await expect(concurrentFence.admit(retryTx, nextGrantAfter(grant))).rejects.toMatchObject({
+      code: SERIALIZATION_FAILURE,
+    })
   })
 
+  // A fence object remembers the tokens of 10,000 resources.
   it.each([
     { others: 9_999, statements: 2 },
     { others: 10_000, statements: 3 },
   ])('after $others other resources, a repeated token takes $statements statements', async ({ others, statements }) => {
-    const [grant, checks] = [await remembered(), new FenceChecker('holdfast_fence', new LockWaitMonitor())]
-    const check = {
+    const grant = await admitNewGrant()
+    const checker = new FenceChecker('holdfast_fence', new LockWaitMonitor())
+    const request = {
       grant,
       resource: grant.key,
       isConcurrent: true,
       isOwnTransaction: false,
       responses: NO_RESPONSE_TIMEOUTS,
     }
-    checks.rememberAdmission(check, 'shared')
-    for (let i = 0; i < others; i++) checks.rememberAdmission({ ...check, resource: String(i) }, 'exclusive')
-    const sent: string[] = []
-    await checks.run(await guardTransaction(observed(await begin(), (text) => sent.push(text))), check)
-    expect(sent).toHaveLength(statements)
+    checker.rememberAdmission(request, 'shared')
+    for (let i = 0; i < others; i++) checker.rememberAdmission({ ...request, resource: String(i) }, 'exclusive')
+
+    const sentStatements: string[] = []
+    const hookedTx = afterEachStatement(await begin(), (text) => sentStatements.push(text))
+    await checker.run(await guardTransaction(hookedTx), request)
+
+    expect(sentStatements).toHaveLength(statements)
   })
 })

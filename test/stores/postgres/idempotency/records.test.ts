@@ -1,5 +1,5 @@
-// Records in Postgres under all cases, on a real server, with each client and behind PgBouncer; and what only
-// Postgres can do.
+// Idempotency records on a real Postgres server. The tests that all stores share run with each client library, and in
+// the soak behind PgBouncer. The other tests cover behaviour that is specific to Postgres.
 import type pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
@@ -14,7 +14,7 @@ import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { createLenientClock } from '../../shared/sql/timing.js'
 import { type ConnectedClient, clientKinds, createPgPool, getClientKind } from '../clients.js'
 
-const PATIENT = { timeoutMs: 30_000 }
+const LONG_TIMEOUT = { timeoutMs: 30_000 }
 
 let server: PostgresServer
 let bouncer: PgBouncer
@@ -31,34 +31,40 @@ afterAll(async () => {
   await server?.stop()
 })
 
-function withCases(name: string, connect: () => ConnectedClient): void {
+function defineClientTests(name: string, connect: () => ConnectedClient): void {
   describe(name, () => {
     let connected: ConnectedClient
-    let cases = 0
+    let tableCount = 0
     beforeAll(() => {
       connected = connect()
     })
     afterAll(() => connected?.close())
+
     defineRecordTests(name, async () => {
-      const table = `${name} case ${cases++}`
-      const open = () => postgresRecords(connected.client, { table, clock: createLenientClock() })
-      await open().install()
+      const table = `${name} case ${tableCount++}`
+      const openRecords = () => postgresRecords(connected.client, { table, clock: createLenientClock() })
+      await openRecords().install()
+
+      // Backdates the records instead of waiting.
       const passMs = async (ms: number) => {
         await pool.query(`update "${table}" set term_us = term_us - $1, keep_us = keep_us - $1`, [ms * 1_000])
       }
-      return { records: open(), other: open(), unitMs: 120_000, passMs, close: async () => {} }
+      return { records: openRecords(), other: openRecords(), unitMs: 120_000, passMs, close: async () => {} }
     })
   })
 }
 
-withCases('pg', () => getClientKind('pg').open(server.url))
-withCases('postgres.js', () => getClientKind('postgres.js').open(server.url))
-if (process.env.HOLDFAST_SOAK === '1') withCases('pg behind PgBouncer', () => getClientKind('pg').open(bouncer.url))
+defineClientTests('pg', () => getClientKind('pg').open(server.url))
+defineClientTests('postgres.js', () => getClientKind('postgres.js').open(server.url))
+if (process.env.HOLDFAST_SOAK === '1') {
+  defineClientTests('pg behind PgBouncer', () => getClientKind('pg').open(bouncer.url))
+}
 
 defineOnceInTransactionTests('postgres', async () => {
   const table = `account ${Math.random()}`
   await server.sql(`create table "${table}" (balance int)`)
   await server.sql(`insert into "${table}" values (1000)`)
+
   return {
     records: postgresRecords(pool, { table: `records of ${table}` }),
     async transaction(body) {
@@ -88,26 +94,29 @@ describe('postgres records', () => {
   it('Postgres records match the protocol on random histories', async () => {
     const records = postgresRecords(pool, { table: 'histories' })
     await records.install()
-    const passes = async (keys: readonly string[], ms: number) => {
-      const age = 'update histories set term_us = term_us - $2, keep_us = keep_us - $2 where key = any($1)'
-      await pool.query(age, [keys, ms * 1_000])
+    const ageRecords = async (keys: readonly string[], ms: number) => {
+      const backdateSql = 'update histories set term_us = term_us - $2, keep_us = keep_us - $2 where key = any($1)'
+      await pool.query(backdateSql, [keys, ms * 1_000])
     }
-    await expectSameAsProtocol(records, passes, 100)
+
+    await expectSameAsProtocol(records, ageRecords, 100)
   })
 
   it('behind PgBouncer, concurrent calls run each key once', async () => {
-    const through = createPgPool(bouncer.url)
-    const records = postgresRecords(through, { table: 'bounced' })
+    const bouncerPool = createPgPool(bouncer.url)
+    const records = postgresRecords(bouncerPool, { table: 'bounced' })
     const work = vi.fn(({ key }: { key: string }) => key)
     const keys = Array.from({ length: 60 }, (_, i) => `key ${i % 20}`)
+
     const results = keys.map((key) => once(records, { key, fingerprint: 'f', waitMs: 30_000 }, work))
+
     expect(await Promise.all(results)).toEqual(keys)
     expect(work).toHaveBeenCalledTimes(20)
     await records.close()
-    await through.end()
+    await bouncerPool.end()
   })
 
-  it('read what version 1 wrote (golden)', async () => {
+  it('records in the format of version 1 can still be read (golden)', async () => {
     await server.sql(`create table golden (key text collate "C" primary key, state smallint not null,
       fingerprint text collate "C" not null, claim text collate "C" not null, holder text not null, token bigint not null,
       attempt int not null, after_unknown boolean not null, term_us bigint not null, keep_us bigint not null, end_text text)`)
@@ -116,82 +125,102 @@ describe('postgres records', () => {
       const values = [key, state, fingerprint, claim, holder, token, attempt, afterUnknown, expiresUs, keepUs, text]
       await server.sql('insert into golden values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)', values)
     }
+
     await expectReadsGoldenRecords(postgresRecords(pool, { table: 'golden', migrate: false }))
   })
 
-  it('concurrent first uses create the schema and the table once', async () => {
+  it('if 20 clients create the schema and the table concurrently, none fails, and one gets the key', async () => {
     const pools = Array.from({ length: 20 }, () => createPgPool(server.url, { max: 1 }))
-    const all = pools.map((one) => postgresRecords(one, { schema: 'to be "made"', table: 'r' }))
-    const answers = await Promise.all(all.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
-    expect(answers.filter(({ is }) => is === 'run')).toHaveLength(1)
-    await Promise.all(pools.map((one) => one.end()))
+    const clients = pools.map((ownPool) => postgresRecords(ownPool, { schema: 'to be "made"', table: 'r' }))
+
+    const outcomes = await Promise.all(clients.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
+
+    expect(outcomes.filter(({ is }) => is === 'run')).toHaveLength(1)
+    await Promise.all(pools.map((ownPool) => ownPool.end()))
   })
 
-  it('are not made without migrate; the SQL for it can be run by hand, twice', async () => {
+  it('with migrate: false, a missing table is reported with postgresRecordsSchema, which is idempotent', async () => {
     const records = postgresRecords(pool, { table: 'by hand', migrate: false })
+
     await expect(records.begin(makeBeginRequest())).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/postgresRecordsSchema/),
     })
+
     for (let i = 0; i < 2; i++) await server.sql(postgresRecordsSchema({ table: 'by hand' }))
     await beginOrThrow(records, makeBeginRequest())
   })
 
-  it.each(['repeatable read', 'serializable'])('hold when the default isolation is %s', async (isolation) => {
-    const strict = createPgPool(server.url, {
-      max: 20,
-      options: `-c default_transaction_isolation=${isolation.replace(' ', '\\ ')}`,
-    })
-    const records = postgresRecords(strict, { table: `under ${isolation}` })
-    await records.install()
-    for (let round = 0; round < 10; round++) {
-      const asked = Array.from({ length: 20 }, () => records.begin(makeBeginRequest({ key: `k${round}` })))
-      expect((await Promise.all(asked)).filter(({ is }) => is === 'run')).toHaveLength(1)
-    }
-    await strict.end()
-  })
+  it.each(['repeatable read', 'serializable'])(
+    'if the default isolation is %s, exactly one of 20 concurrent claims gets a key',
+    async (isolation) => {
+      const strictPool = createPgPool(server.url, {
+        max: 20,
+        options: `-c default_transaction_isolation=${isolation.replace(' ', '\\ ')}`,
+      })
+      const records = postgresRecords(strictPool, { table: `under ${isolation}` })
+      await records.install()
 
-  it('hold when sessions are read-only by default', async () => {
-    const readOnly = createPgPool(server.url, { options: '-c default_transaction_read_only=on' })
-    const records = postgresRecords(readOnly, { table: 'read only' })
+      for (let round = 0; round < 10; round++) {
+        const calls = Array.from({ length: 20 }, () => records.begin(makeBeginRequest({ key: `k${round}` })))
+        expect((await Promise.all(calls)).filter(({ is }) => is === 'run')).toHaveLength(1)
+      }
+
+      await strictPool.end()
+    },
+  )
+
+  it('once works if sessions are read-only by default', async () => {
+    const readOnlyPool = createPgPool(server.url, { options: '-c default_transaction_read_only=on' })
+    const records = postgresRecords(readOnlyPool, { table: 'read only' })
     await server.sql(postgresRecordsSchema({ table: 'read only' }))
+
     expect(await once(records, { key: 'k', fingerprint: 'f' }, () => 1)).toBe(1)
-    await readOnly.end()
+    await readOnlyPool.end()
   })
 
-  it('are the same whatever the time zones of the sessions', async () => {
-    const seoul = createPgPool(server.url, { options: '-c timezone=Asia/Seoul' })
-    const york = createPgPool(server.url, { options: '-c timezone=America/New_York' })
-    const [one, two] = [seoul, york].map((zone) => postgresRecords(zone, { table: 'zones' }))
-    await beginOrThrow(one as never, makeBeginRequest({ ttlMs: 60_000 }))
-    expect(await two?.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
-    await server.sql('update zones set term_us = term_us - 60000000')
-    expect(await two?.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
-    await Promise.all([seoul.end(), york.end()])
+  it('sessions in different time zones agree on when a claim expires', async () => {
+    const seoulPool = createPgPool(server.url, { options: '-c timezone=Asia/Seoul' })
+    const newYorkPool = createPgPool(server.url, { options: '-c timezone=America/New_York' })
+    const seoulRecords = postgresRecords(seoulPool, { table: 'zones' })
+    const newYorkRecords = postgresRecords(newYorkPool, { table: 'zones' })
+
+    await beginOrThrow(seoulRecords, makeBeginRequest({ ttlMs: 60_000 }))
+    expect(await newYorkRecords.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
+
+    await server.sql('update zones set term_us = term_us - 60000000') // one TTL, in µs
+    expect(await newYorkRecords.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
+
+    await Promise.all([seoulPool.end(), newYorkPool.end()])
   })
 
-  it('a row that another transaction has locked delays its own run only, and a grant after the wait has its whole ttl', async () => {
+  it('a locked row delays only the claim of its own key, whose TTL starts after the wait', async () => {
     const records = postgresRecords(pool, { table: 'locked' })
-    // The record expires only after the pruning pass of its first write, which would delete it.
-    const earlier = postgresRecords(pool, { table: 'locked', clock: createLenientClock() })
-    await beginOrThrow(earlier, makeBeginRequest({ key: 'a' }))
-    await earlier.close()
+    // Key `a` gets an expired record. It expires only after `close` has waited for the pruning pass of its first write,
+    // which would delete it.
+    const earlierRecords = postgresRecords(pool, { table: 'locked', clock: createLenientClock() })
+    await beginOrThrow(earlierRecords, makeBeginRequest({ key: 'a' }))
+    await earlierRecords.close()
     await server.sql('update locked set term_us = 0, keep_us = 0')
-    const locker = await pool.connect()
-    await locker.query('begin')
-    await locker.query(`select * from locked where key = 'a' for update`)
-    const waiting = records.begin(makeBeginRequest({ key: 'a', ttlMs: 700 }), PATIENT)
+
+    const lockingTx = await pool.connect()
+    await lockingTx.query('begin')
+    await lockingTx.query(`select * from locked where key = 'a' for update`)
+    const blockedClaim = records.begin(makeBeginRequest({ key: 'a', ttlMs: 700 }), LONG_TIMEOUT)
     await beginOrThrow(records, makeBeginRequest({ key: 'b' }))
-    await realSleep(800)
-    const { rows } = await locker.query('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
-    await locker.query('commit')
-    locker.release()
-    expect(await waiting).toMatchObject({ is: 'run' })
+
+    await realSleep(800) // longer than the TTL
+    const { rows } = await lockingTx.query('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
+    const unlockedAtUs = Number(rows[0].us)
+    await lockingTx.query('commit')
+    lockingTx.release()
+
+    expect(await blockedClaim).toMatchObject({ is: 'run' })
     const [record] = await server.sql(`select term_us from locked where key = 'a'`)
-    expect(Number(record?.term_us) - Number(rows[0].us)).toBeGreaterThanOrEqual(700_000)
+    expect(Number(record?.term_us) - unlockedAtUs).toBeGreaterThanOrEqual(700_000)
   })
 
-  it('forget what is old while they are used', async () => {
+  it('expired records are pruned in the background as calls continue', async () => {
     const records = postgresRecords(pool, { table: 'pruned' })
     for (let i = 0; i < 20; i++) {
       const request = makeBeginRequest({ key: `old-${i}`, ttlMs: 1, retentionMs: 1 })
@@ -199,52 +228,64 @@ describe('postgres records', () => {
       await records.finish(request, { is: 'returned', text: '1' }, 1)
     }
     await realSleep(20)
-    // A first pass that finds little doubles the interval of 500 calls.
-    // A pass samples pages. Concurrent inserts would add so many that it could miss the page with the old records.
+
+    // Calls set the pace of pruning, and a pass that finds little postpones the next one. These calls are sequential,
+    // because a pass samples pages: concurrent inserts would add so many that it could miss the one with old records.
     for (let i = 0; i < 500; i++) await records.begin(makeBeginRequest({ key: 'new-0' }))
-    const left = async () => (await server.sql(`select 1 from pruned where key like 'old-%'`)).length
+
+    const countOldRecords = async () => (await server.sql(`select 1 from pruned where key like 'old-%'`)).length
     await waitUntil('the pruning', async () => {
-      await records.begin(makeBeginRequest({ key: 'new-0' })) // if the first pass was slow, only a later call starts the second
-      return (await left()) === 0
+      // If the first pass was slow, only a later call starts the second.
+      await records.begin(makeBeginRequest({ key: 'new-0' }))
+      return (await countOldRecords()) === 0
     })
   })
 
-  it('refuse calls after close, with the outcome none', async () => {
+  it('after close, begin, finish and prune reject with outcome none', async () => {
     const records = postgresRecords(pool, { table: 'closed' })
     await records.close()
+
     const calls = [
       records.begin(makeBeginRequest()),
       records.finish(makeBeginRequest(), { is: 'returned', text: '1' }, 1),
       records.prune(),
     ]
+
     const reason = { outcome: 'none', message: expect.stringContaining('these records are closed') }
     expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
   })
 
-  it.each(clientKinds)('work after a failed statement in a read-only session of $name', async ({ name, open }) => {
-    const { client, close } = open(`${server.url}?options=-c%20default_transaction_read_only%3Don`, 1)
-    const table = `read only ${name}`
-    const records = postgresRecords(client, { table, migrate: false })
-    await server.sql(postgresRecordsSchema({ table }))
-    await server.sql(`alter table "${table}" add check (key <> 'bad')`)
-    await expect(records.begin(makeBeginRequest({ key: 'bad' }), PATIENT)).rejects.toThrow('check constraint')
-    expect(await records.begin(makeBeginRequest(), PATIENT)).toMatchObject({ is: 'run' })
-    await records.close()
-    await close()
-  })
+  it.each(clientKinds)(
+    'with $name, a session that is read-only by default is usable again after a failed statement',
+    async ({ name, open }) => {
+      const { client, close } = open(`${server.url}?options=-c%20default_transaction_read_only%3Don`, 1)
+      const table = `read only ${name}`
+      const records = postgresRecords(client, { table, migrate: false })
+      await server.sql(postgresRecordsSchema({ table }))
+      await server.sql(`alter table "${table}" add check (key <> 'bad')`)
 
+      await expect(records.begin(makeBeginRequest({ key: 'bad' }), LONG_TIMEOUT)).rejects.toThrow('check constraint')
+      expect(await records.begin(makeBeginRequest(), LONG_TIMEOUT)).toMatchObject({ is: 'run' })
+
+      await records.close()
+      await close()
+    },
+  )
+
+  // A trigger discards the inserted row, or sets its token to 2^53 + 1. The description also names the table.
   it.each([
     ['whose row is gone at each attempt', 'return null', 'kept changing the record'],
     ['whose token would be rounded', 'new.token = 9007199254740993; return new', 'at most 2^53 - 1'],
-  ])('fail a claim %s', async (table, body, message) => {
+  ])('begin rejects a claim %s', async (table, triggerBody, message) => {
     const records = postgresRecords(pool, { table })
     await records.install()
-    await server.sql(`create function "${table}"() returns trigger language plpgsql as 'begin ${body}; end';
+    await server.sql(`create function "${table}"() returns trigger language plpgsql as 'begin ${triggerBody}; end';
       create trigger spoil before insert on "${table}" for each row execute function "${table}"()`)
-    await expect(records.begin(makeBeginRequest(), PATIENT)).rejects.toThrow(message)
+
+    await expect(records.begin(makeBeginRequest(), LONG_TIMEOUT)).rejects.toThrow(message)
   })
 
-  it('refuse names and clients that are invalid', () => {
+  it('postgresRecords rejects an invalid table name, schema name or client', () => {
     for (const options of [{ table: '' }, { table: 'x'.repeat(64) }, { schema: 'a\0' }]) {
       expect(() => postgresRecords(pool, options)).toThrow(/must be/)
     }

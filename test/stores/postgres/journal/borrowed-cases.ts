@@ -1,4 +1,5 @@
-// What a `save` may do with its client of pg, and what happens to that client after a failure.
+// The journal lends a pg connection to the application's `save`. These tests cover what `save` may do with that
+// connection, and that the statements of a failed `save` cannot store a value twice.
 import knex from 'knex'
 import type pg from 'pg'
 import { expect, it } from 'vitest'
@@ -9,94 +10,115 @@ import { captureWarnings } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { uniqueName } from '../harness.js'
 
-/** `insert` stores the value of this call. `call` counts from 1. */
-type Save = (tx: pg.PoolClient, insert: string, call: number) => Promise<unknown>
+/** `insertSql` stores the value of this call. `callNumber` counts from 1. */
+type Save = (tx: pg.PoolClient, insertSql: string, callNumber: number) => Promise<unknown>
 
-const failFirst = async (call: number) => call > 1 || Promise.reject(new Error('a passing failure'))
+const failIfFirstCall = async (callNumber: number) => callNumber > 1 || Promise.reject(new Error('a passing failure'))
 
 /** Sets the values 1 and 2, waits until each has left the journal, and returns the stored values. */
-async function savedBy(pool: pg.Pool, save: Save): Promise<number[]> {
+async function saveTwoValues(pool: pg.Pool, save: Save): Promise<number[]> {
   const table = uniqueName('saved')
   await pool.query(`create table ${table} (value int)`)
-  let calls = 0
+  let callCount = 0
   const writeBehind = postgresJournal<number, number, pg.Pool>(pool, {
     everyMs: 10,
-    save: (tx, [entry]) => save(tx, `insert into ${table} values (${entry?.[1]})`, ++calls),
+    save: (tx, [entry]) => save(tx, `insert into ${table} values (${entry?.[1]})`, ++callCount),
   })
   const cache = createCache({ onEvent() {} })
   const values = cache.namespace(table, { load: (_: number) => 0, writeBehind })
-  const unsaved = () => pool.query('select from holdfast_journal where namespace = $1', [table])
+
+  const selectUnsaved = () => pool.query('select from holdfast_journal where namespace = $1', [table])
   for (const value of [1, 2]) {
     await values.set(value, value)
-    await waitUntil('the save', async () => (await unsaved()).rowCount === 0)
+    await waitUntil('the save', async () => (await selectUnsaved()).rowCount === 0)
   }
   await cache.close()
+
   return (await pool.query(`select value from ${table} order by value`)).rows.map(({ value }) => value)
 }
 
-/** `newPool` opens a pool of one connection. */
-export function defineBorrowedClientTests(newPool: () => pg.Pool): void {
-  it.each([1, 2, 3])('a value is stored once if a branch of a failed save writes after %i reads', async (reads) => {
-    async function branch(tx: pg.PoolClient, insert: string) {
-      for (let i = 0; i < reads; i++) await tx.query('select 1')
-      await tx.query(insert)
+/** `createPool` must open a pool of one connection. */
+export function defineBorrowedClientTests(createPool: () => pg.Pool): void {
+  // `Promise.all` rejects while the other branch keeps running. The reads vary when its insert meets the rollback.
+  it.each([1, 2, 3])('a value is stored once if a branch of a failed save writes after %i reads', async (readCount) => {
+    async function readThenInsert(tx: pg.PoolClient, insertSql: string) {
+      for (let i = 0; i < readCount; i++) await tx.query('select 1')
+      await tx.query(insertSql)
     }
-    const save: Save = (tx, insert, call) => Promise.all([branch(tx, insert), failFirst(call)])
-    expect(await savedBy(newPool(), save)).toEqual([1, 2])
+    const save: Save = (tx, insertSql, callNumber) =>
+      Promise.all([readThenInsert(tx, insertSql), failIfFirstCall(callNumber)])
+
+    expect(await saveTwoValues(createPool(), save)).toEqual([1, 2])
   })
 
-  it('a late statement of Knex cannot join the retry of a failed save', async () => {
-    const retry = deferred()
-    let late: Promise<unknown> | undefined
-    const save: Save = async (tx, insert, call) => {
-      late ??= retry.promise.then(() => knex({ client: 'pg' }).raw(insert).connection(tx)).catch(() => 'rejected')
-      await failFirst(call)
-      retry.resolve()
-      await late
-      await tx.query(insert)
+  it('a late Knex statement of a failed save is rejected, and does not join the retry', async () => {
+    // The first call leaves an insert behind, which is sent on its `tx` once the retry has started.
+    const retryStarted = deferred()
+    let lateInsert: Promise<unknown> | undefined
+    const save: Save = async (tx, insertSql, callNumber) => {
+      lateInsert ??= retryStarted.promise
+        .then(() => knex({ client: 'pg' }).raw(insertSql).connection(tx))
+        .catch(() => 'rejected')
+      await failIfFirstCall(callNumber)
+
+      retryStarted.resolve()
+      await lateInsert
+      await tx.query(insertSql)
     }
-    expect([await savedBy(newPool(), save), await late]).toEqual([[1, 2], 'rejected'])
+
+    expect(await saveTwoValues(createPool(), save)).toEqual([1, 2])
+    expect(await lateInsert).toBe('rejected')
   })
 
-  it('successful saves get the same client, so that they can remember its setup', async () => {
+  it('successful saves get the same client object, so that they can remember its setup', async () => {
     const clients = new Set<unknown>()
-    await savedBy(newPool(), async (tx) => clients.add(tx))
+
+    await saveTwoValues(createPool(), async (tx) => clients.add(tx))
+
     expect(clients.size).toBe(1)
   })
 
-  it('a statement that a successful save did not await is stored', async () => {
-    const save: Save = async (tx, insert) => void tx.query('select 1').then(() => tx.query(insert))
-    expect(await savedBy(newPool(), save)).toEqual([1, 2])
+  it('an insert that a successful save did not await is stored', async () => {
+    const save: Save = async (tx, insertSql) => void tx.query('select 1').then(() => tx.query(insertSql))
+
+    expect(await saveTwoValues(createPool(), save)).toEqual([1, 2])
   })
 
   it('a failed save leaves no open transaction in a wrapped pool that never closes a connection', async () => {
-    const notices: unknown[] = []
-    const pool = newPool().on('connect', (client) => client.on('notice', ({ code }) => notices.push(code)))
+    const noticeCodes: unknown[] = []
+    const pool = createPool().on('connect', (client) => client.on('notice', ({ code }) => noticeCodes.push(code)))
+    // The wrapper drops the argument of `release(true)`, with which the journal would close the connection.
     async function connect() {
       const client = await pool.connect()
       const { release } = client
       return Object.assign(client, { release: () => release() })
     }
-    const wrapped = { connect, query: pool.query.bind(pool) } as pg.Pool
-    expect(await savedBy(wrapped, (tx, insert, call) => failFirst(call).then(() => tx.query(insert)))).toEqual([1, 2])
-    expect(notices).not.toContain('25001') // a begin inside a transaction
+    const wrappedPool = { connect, query: pool.query.bind(pool) } as pg.Pool
+    const save: Save = (tx, insertSql, callNumber) => failIfFirstCall(callNumber).then(() => tx.query(insertSql))
+
+    expect(await saveTwoValues(wrappedPool, save)).toEqual([1, 2])
+    expect(noticeCodes).not.toContain('25001') // a BEGIN inside a transaction
   })
 
-  it('a save works on a wrapped connection that cannot remove a listener', async () => {
-    const pool = newPool().on('connect', (client) => Object.assign(client, { off: undefined }))
+  it('a save works on a wrapped connection without an off method, and leaves no listener on it', async () => {
+    const pool = createPool().on('connect', (client) => Object.assign(client, { off: undefined }))
     const clients = new Set<pg.PoolClient>()
-    await savedBy(pool, async (tx) => clients.add(tx))
+
+    await saveTwoValues(pool, async (tx) => clients.add(tx))
+
     expect([...clients].map((client) => client.listenerCount('notice'))).toEqual([0])
   })
 
-  it('a save that fails after its own transaction loses its value, and causes a warning', async () => {
-    const printed = captureWarnings()
-    const save: Save = async (tx, insert, call) => {
+  it('a save that sends its own commit and then fails loses its value, and causes a warning', async () => {
+    const warnings = captureWarnings()
+    const save: Save = async (tx, insertSql, callNumber) => {
+      // This commits the journal's transaction, which has already deleted the entry.
       await tx.query('begin; commit')
-      await failFirst(call)
-      await tx.query(insert)
+      await failIfFirstCall(callNumber)
+      await tx.query(insertSql)
     }
-    expect(await savedBy(newPool(), save)).toEqual([2])
-    expect(printed).toContainEqual(expect.stringMatching(/^HOLDFAST_UNGUARDED_TRANSACTION: .*postgresJournal/))
+
+    expect(await saveTwoValues(createPool(), save)).toEqual([2])
+    expect(warnings).toContainEqual(expect.stringMatching(/^HOLDFAST_UNGUARDED_TRANSACTION: .*postgresJournal/))
   })
 }

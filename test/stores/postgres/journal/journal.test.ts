@@ -1,4 +1,5 @@
-// A standby must never answer for the journal or the change log: it may lack the newest entries.
+// The journal and the change log must never be read from a standby, which may be missing the newest entries. The
+// standby in these tests has stopped replaying, so it has the value `old` of key `k`, while the primary has `new`.
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
@@ -10,18 +11,18 @@ import { createPgPool } from '../clients.js'
 import { defineBorrowedClientTests } from './borrowed-cases.js'
 
 const SCOPE = { namespace: 'n', prefix: '', meets: [] }
-const entry = (name: string, value: string) => ({ name, text: JSON.stringify([name, value]), needs: [] })
+const makeEntry = (name: string, value: string) => ({ name, text: JSON.stringify([name, value]), needs: [] })
 
 let primary: PostgresServer
 let standby: PostgresServer
 
-function poolAt(url: string) {
+function createPoolOfOne(url: string) {
   const pool = createPgPool(url, { max: 1 })
   onTestFinished(() => pool.end())
   return pool
 }
 
-const journalOn = (pool: ReturnType<typeof createPgPool>) =>
+const createJournal = (pool: ReturnType<typeof createPgPool>) =>
   postgresJournal(pool, { save: async () => {} }) as JournalBackend<string, string>
 
 beforeAll(async () => {
@@ -30,15 +31,17 @@ beforeAll(async () => {
   const pool = createPgPool(primary.url)
   await pool.query('create table items (id int)')
   await (postgresChanges(pool) as ChangeSourceBackend).open(['items'])
-  await journalOn(pool).append(SCOPE, [entry('k', 'old')])
+
+  await createJournal(pool).append(SCOPE, [makeEntry('k', 'old')])
   await waitUntil('the entry on the standby', () =>
     standby.sql('select 1 from holdfast_journal').then(
       (rows) => rows.length > 0,
       () => false,
     ),
   )
+
   await standby.sql('select pg_wal_replay_pause()')
-  await journalOn(pool).append(SCOPE, [entry('k', 'new')])
+  await createJournal(pool).append(SCOPE, [makeEntry('k', 'new')])
   await pool.end()
 })
 afterAll(async () => {
@@ -46,45 +49,51 @@ afterAll(async () => {
   await primary?.stop()
 })
 
-/** A pool with one connection to the standby, whose address leads to the primary. */
-async function poolAfterFailover() {
-  const address = { port: standby.port }
-  const proxy = await tcpProxy(address)
+/** As after a failover, the pool's open connection leads to a standby, while new connections reach the primary. */
+async function createPoolAfterFailover() {
+  const proxyTarget = { port: standby.port }
+  const proxy = await tcpProxy(proxyTarget)
   onTestFinished(() => proxy.close())
-  const pool = poolAt(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`)
+  const pool = createPoolOfOne(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`)
   await pool.query('select 1')
-  address.port = primary.port
+
+  proxyTarget.port = primary.port
   return pool
 }
 
 it('after a failover, the journal reads from the new primary', async () => {
-  expect(await journalOn(await poolAfterFailover()).newest(SCOPE, ['k'])).toMatchObject([
-    { name: 'k', text: expect.stringContaining('"new"') },
-  ])
+  const journal = createJournal(await createPoolAfterFailover())
+
+  expect(await journal.newest(SCOPE, ['k'])).toMatchObject([{ name: 'k', text: expect.stringContaining('"new"') }])
 })
 
 it('after a failover, the change log is opened on the new primary', async () => {
-  const log = await (postgresChanges(await poolAfterFailover()) as ChangeSourceBackend).open(['items'])
+  const log = await (postgresChanges(await createPoolAfterFailover()) as ChangeSourceBackend).open(['items'])
   const position = await log.end()
+
   await primary.sql('insert into items values (7)')
+
   expect(await log.read(position)).toMatchObject({ changes: [{ table: 'items', row: { id: 7 } }] })
 })
 
-it('behind Pgpool-II with a cache and a standby for SELECTs, the journal reads from the primary', async () => {
+it('behind Pgpool-II, the journal reads from the primary, and not from the standby or the query cache', async () => {
   const pgpool = await PgpoolII.start(primary, standby)
   onTestFinished(() => pgpool.stop())
-  const journal = journalOn(poolAt(pgpool.url))
+  const journal = createJournal(createPoolOfOne(pgpool.url))
   expect(await journal.newest(SCOPE, ['cached'])).toEqual([])
-  await journalOn(poolAt(primary.url)).append(SCOPE, [entry('cached', 'new')])
+
+  // This write bypasses Pgpool-II, so it would not invalidate a cached result of the read above.
+  await createJournal(createPoolOfOne(primary.url)).append(SCOPE, [makeEntry('cached', 'new')])
+
   expect(await journal.newest(SCOPE, ['cached'])).toMatchObject([
     { name: 'cached', text: expect.stringContaining('"new"') },
   ])
 })
 
-it('behind Pgpool-II, each transaction of a saver sets its limits on the primary, also after a failure', async () => {
+it('behind Pgpool-II, each save sets its statement_timeout on the primary, also after a failed save', async () => {
   const pgpool = await PgpoolII.start(primary, standby)
   onTestFinished(() => pgpool.stop())
-  const journal = journalOn(poolAt(pgpool.url))
+  const journal = createJournal(createPoolOfOne(pgpool.url))
   const request = {
     ...SCOPE,
     namespace: 'limits',
@@ -93,14 +102,16 @@ it('behind Pgpool-II, each transaction of a saver sets its limits on the primary
     wait: true,
     signal: new AbortController().signal,
   }
+
   await expect(journal.take(request, () => Promise.reject(new Error('a failed save')))).rejects.toThrow('a failed save')
+
   // The DELETE makes Pgpool-II send the query to the primary.
   const query = "with w as (delete from items where false) select current_setting('statement_timeout') as timeout"
   for (const _ of [1, 2]) {
     await journal.take(request, async (tx: ReturnType<typeof createPgPool>) => {
-      expect((await tx.query(query)).rows).toEqual([{ timeout: '10s' }])
+      expect((await tx.query(query)).rows).toEqual([{ timeout: '10s' }]) // the default of `saveTimeoutMs`
     })
   }
 })
 
-defineBorrowedClientTests(() => poolAt(primary.url))
+defineBorrowedClientTests(() => createPoolOfOne(primary.url))
