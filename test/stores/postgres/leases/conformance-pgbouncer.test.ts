@@ -1,5 +1,5 @@
-// The Postgres store under the whole suite behind PgBouncer, which gives each transaction another connection:
-// statements go through it, and only the one connection that listens goes to the server itself.
+// Runs the conformance suite against the Postgres store behind PgBouncer, which assigns a server connection to each
+// transaction. LISTEN does not work there, so the connection that listens for wake-ups goes directly to the server.
 
 import { describe } from 'vitest'
 import { PgBouncer, PostgresServer } from '../../../servers/postgres.js'
@@ -23,12 +23,12 @@ const servers = {
 }
 
 const connect = ({ server, bouncer }: Servers) => {
-  const through = getClientKind('pg').open(bouncer.url, 20)
-  const direct = createPgPool(server.url, { max: 2 })
+  const pooled = getClientKind('pg').open(bouncer.url, 20)
+  const directPool = createPgPool(server.url, { max: 2 })
   return {
-    client: through.client,
-    options: { listen: direct },
-    close: () => Promise.all([through.close(), direct.end()]),
+    client: pooled.client,
+    options: { listen: directPool },
+    close: () => Promise.all([pooled.close(), directPool.end()]),
   }
 }
 

@@ -1,4 +1,4 @@
-// The Postgres store under the whole suite on one server, with pg.
+// Runs the conformance suite against the Postgres store, on one server and with pg.
 
 import { PostgresServer } from '../../../servers/postgres.js'
 import { getClientKind } from '../clients.js'

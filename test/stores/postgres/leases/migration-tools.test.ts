@@ -1,4 +1,5 @@
-// The real migration tools of ORMs, with the settings that the guides give for Holdfast's tables.
+// The migration tools of ORMs may drop tables that they do not know. These tests run the real tools, and check that the
+// settings in the guides protect Holdfast's tables.
 import pg from 'pg'
 import { expect, it, onTestFinished } from 'vitest'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
@@ -10,45 +11,49 @@ import {
 } from '../../shared/sql/migration-tools.js'
 import { acquireOrThrow, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = PostgresFixture.forSuite()
+const fixture = PostgresFixture.forSuite()
 
-/** Installs Holdfast in a new database, takes a lease, and runs the tool. Returns whether all of that is left. */
-async function survives(tool: MigrationTool, schema: string, settings = {}): Promise<boolean> {
+/** Installs Holdfast in a new database, acquires a lease, and runs the tool. Returns whether all of that remains. */
+async function survivesTool(tool: MigrationTool, schema: string, settings = {}): Promise<boolean> {
   const database = uniqueName('shop')
-  await bench.server.sql(`create database ${database}`)
-  const DATABASE_URL = `postgres://postgres@127.0.0.1:${bench.server.port}/${database}`
+  await fixture.server.sql(`create database ${database}`)
+  const DATABASE_URL = `postgres://postgres@127.0.0.1:${fixture.server.port}/${database}`
   const pool = new pg.Pool({ connectionString: DATABASE_URL })
-  const [store, records] = [postgresStore(pool, { schema }), postgresRecords(pool, { schema })]
+  const store = postgresStore(pool, { schema })
+  const records = postgresRecords(pool, { schema })
   onTestFinished(async () => {
     await Promise.all([store.close(), records.close()])
     await pool.end()
   })
+
   await acquireOrThrow(store, 'report', 'first')
   await records.install()
   await postgresFence({ schema }).install(pool)
-  const relations = async (pattern: string) =>
+  // A table that was dropped and created again has a new oid.
+  const findRelations = async (pattern: string) =>
     (await pool.query('select oid, relname from pg_class where relname like $1 order by oid', [pattern])).rows
-  const before = await relations('holdfast%')
+  const relationsBefore = await findRelations('holdfast%')
 
   const output = await runMigrationTool(tool, DATABASE_URL, settings)
-  expect(await relations('notes'), output).toHaveLength(1)
-  if (JSON.stringify(await relations('holdfast%')) !== JSON.stringify(before)) return false
+  expect(await findRelations('notes'), output).toHaveLength(1) // the tool has created its own table
+
+  if (JSON.stringify(await findRelations('holdfast%')) !== JSON.stringify(relationsBefore)) return false
   return (await pool.query(`select from ${schema}.holdfast_lease where key = 'report'`)).rowCount === 1
 }
 
-/** Each start of a tool takes seconds. Another command of the same ORM has the same test, and does more. */
+/** Each tool takes seconds to start. Outside the soak, a command of the same ORM that does more stands in for these. */
 const ONLY_IN_SOAK: MigrationTool[] = ['prisma db push', 'synchronize of TypeORM']
 
 it.each(MIGRATION_TOOLS.filter((tool) => process.env.HOLDFAST_SOAK === '1' || !ONLY_IN_SOAK.includes(tool)))(
-  '%s leaves the tables alone in a schema of their own',
-  async (tool) => expect(await survives(tool, 'holdfast')).toBe(true),
+  "%s leaves Holdfast's tables alone if they have their own schema",
+  async (tool) => expect(await survivesTool(tool, 'holdfast')).toBe(true),
 )
 
-it('drizzle-kit push leaves the tables in public alone with tablesFilter', async () => {
-  expect(await survives('drizzle-kit push', 'public', IGNORE_HOLDFAST_TABLES)).toBe(true)
+it("with tablesFilter, drizzle-kit push leaves Holdfast's tables in the public schema alone", async () => {
+  expect(await survivesTool('drizzle-kit push', 'public', IGNORE_HOLDFAST_TABLES)).toBe(true)
 })
 
-it('in public, synchronize of TypeORM leaves the tables alone, and dropSchema drops them', async () => {
-  expect(await survives('synchronize of TypeORM', 'public')).toBe(true)
-  expect(await survives('dropSchema of TypeORM', 'public')).toBe(false)
+it("in the public schema, Holdfast's tables survive TypeORM's synchronize, but not its dropSchema", async () => {
+  expect(await survivesTool('synchronize of TypeORM', 'public')).toBe(true)
+  expect(await survivesTool('dropSchema of TypeORM', 'public')).toBe(false)
 })

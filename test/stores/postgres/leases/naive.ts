@@ -1,7 +1,7 @@
-// Locks as people write them by hand in Postgres, for negative controls.
+// Typical hand-written Postgres locks, with their typical flaws, for negative controls.
 import type pg from 'pg'
 
-/** A row with an expiry. Its faults: a name of fixed length, and the holder's name instead of a claim. */
+/** A row with an expiry. Its flaws: the name has a fixed length, and a holder is identified by name, not by claim. */
 export class NaiveRowLock {
   readonly #pool: pg.Pool
 
@@ -13,7 +13,7 @@ export class NaiveRowLock {
     await pool.query('create table naive_lock (name char(64) primary key, holder text, until_at timestamptz)')
   }
 
-  /** Whether the lock was granted. A holder of the same name gets it again. */
+  /** Returns whether the lock was granted. Another holder with the same name is granted it too. */
   async acquire(name: string, holder: string, ttlMs: number): Promise<boolean> {
     const { rowCount } = await this.#pool.query(
       `insert into naive_lock as l values ($1, $2, now() + $3 * interval '1 ms') on conflict (name) do update
@@ -33,8 +33,8 @@ export class NaiveRowLock {
 }
 
 /**
- * Advisory locks through a pool. Their faults: the session that has the lock is any of the pool, and the name is a
- * 32-bit hash.
+ * Advisory locks through a pool. Their flaws: the lock belongs to whichever session the pool picks, and the name is
+ * reduced to a 32-bit hash.
  */
 export class NaiveSessionLock {
   readonly #pool: pg.Pool
@@ -43,14 +43,15 @@ export class NaiveSessionLock {
     this.#pool = pool
   }
 
-  /** Whether the lock was granted, within `withinMs` if that is given. */
+  /** Returns whether the lock was granted. With `withinMs`, waits that long, but does not cancel its statement. */
   async acquire(name: string, withinMs?: number): Promise<boolean> {
     if (withinMs === undefined) {
       const { rows } = await this.#pool.query('select pg_try_advisory_lock(hashtext($1)) as ok', [name])
       return rows[0].ok
     }
-    const late = new Promise<false>((resolve) => setTimeout(resolve, withinMs, false))
-    return Promise.race([late, this.#pool.query('select pg_advisory_lock(hashtext($1))', [name]).then(() => true)])
+
+    const timeout = new Promise<false>((resolve) => setTimeout(resolve, withinMs, false))
+    return Promise.race([timeout, this.#pool.query('select pg_advisory_lock(hashtext($1))', [name]).then(() => true)])
   }
 
   async release(name: string): Promise<boolean> {

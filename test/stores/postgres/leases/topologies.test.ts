@@ -1,5 +1,5 @@
-// Topologies: failover to an asynchronous and a synchronous standby, PgBouncer in transaction mode, a server whose
-// clock is changed, and fifty processes that start with an empty database. Guarantee G2: tokens rise in each of them.
+// Leases with a failover to an asynchronous or a synchronous standby, PgBouncer in transaction mode, a server whose
+// clock is changed, and fifty processes that start on an empty database. Guarantee G2: tokens rise in each of them.
 import { fork, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
@@ -21,294 +21,340 @@ import {
   uniqueName,
 } from '../harness.js'
 
-describe('a standby', () => {
-  /** A primary with a standby of the given kind. */
-  async function pair(kind: 'async' | 'sync', clock = false) {
+describe('failover to a standby', () => {
+  async function startPrimaryAndStandby(mode: 'async' | 'sync', hasAdjustableClock = false) {
     const primary = await PostgresServer.start({
-      settings: kind === 'sync' ? ["synchronous_standby_names = 'other'"] : [],
+      settings: mode === 'sync' ? ["synchronous_standby_names = 'other'"] : [],
     })
     // A synchronous primary commits nothing before its standby is connected.
-    const standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' }, clock })
+    const standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' }, clock: hasAdjustableClock })
     await waitUntil('replication', async () => {
       const [row] = await primary.sql<{ state: string; sync_state: string }>('select * from pg_stat_replication')
-      return row?.state === 'streaming' && row.sync_state === kind
+      return row?.state === 'streaming' && row.sync_state === mode
     })
-    const caughtUp = async () => {
-      const [at] = await primary.sql<{ lsn: string }>('select pg_current_wal_lsn()::text as lsn')
+
+    const waitForReplay = async () => {
+      const [position] = await primary.sql<{ lsn: string }>('select pg_current_wal_lsn()::text as lsn')
       await waitUntil('the standby', async () => {
         const [row] = await standby.sql<{ there: boolean }>('select pg_last_wal_replay_lsn() >= $1::pg_lsn as there', [
-          at?.lsn,
+          position?.lsn,
         ])
         return row?.there
       })
     }
-    return { primary, standby, caughtUp }
+    return { primary, standby, waitForReplay }
   }
 
-  it('asynchronous: a lease that was not replicated is granted again with a bigger token, and the fence refuses the old holder', async () => {
-    const { primary, standby, caughtUp } = await pair('async', true)
-    const before = createPgPool(primary.url)
-    const old = postgresStore(before, { listen: false })
-    const [kept, ended, lost] = ['kept', 'ended', 'lost']
-    const keptToken = await acquireOrThrow(old, kept, 'a')
-    const endedToken = await acquireOrThrow(old, ended, 'a')
-    await old.release(makeGrant(ended, 'a'))
-    await acquireOrThrow(old, 'more', 'a') // a release does not wait for the disk, this grant does for both
-    await caughtUp()
-    expect(
-      await captureError(postgresStore(createPgPool(standby.url)).acquire(makeAcquireRequest('x', 'a'))),
-    ).toMatchObject({
+  it('an unreplicated lease is granted again with a higher token, and the fence rejects its old holder', async () => {
+    const { primary, standby, waitForReplay } = await startPrimaryAndStandby('async', true)
+    const oldPool = createPgPool(primary.url)
+    const oldStore = postgresStore(oldPool, { listen: false })
+
+    // The standby receives the lease of `kept`, and the release of `ended`.
+    const keptToken = await acquireOrThrow(oldStore, 'kept', 'a')
+    const endedToken = await acquireOrThrow(oldStore, 'ended', 'a')
+    await oldStore.release(makeGrant('ended', 'a'))
+    await acquireOrThrow(oldStore, 'more', 'a') // A release does not wait for the disk, so this grant flushes it.
+    await waitForReplay()
+
+    // Before its promotion, the standby grants nothing.
+    const standbyStore = postgresStore(createPgPool(standby.url))
+    expect(await captureError(standbyStore.acquire(makeAcquireRequest('x', 'a')))).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/standby/),
     })
+
+    // Replication stops, the primary grants two more leases, and the standby takes over without them.
     await standby.sql("alter system set primary_conninfo = ''")
-    await standby.restart() // Postgres 12 reads this setting only at startup. Nothing is replicated from here on.
-    const lostToken = await acquireOrThrow(old, lost, 'a')
-    const lostToo = await acquireOrThrow(old, 'lost too', 'a')
+    await standby.restart() // Postgres 12 reads this setting only at startup.
+    const lostToken = await acquireOrThrow(oldStore, 'lost', 'a')
+    const secondLostToken = await acquireOrThrow(oldStore, 'lost too', 'a')
     await primary.kill()
     await standby.promote()
 
-    const after = createPgPool(standby.url)
-    const store = postgresStore(after, { listen: false })
-    expect(await store.acquire(makeAcquireRequest(kept, 'b'))).toMatchObject({ is: 'held', token: keptToken })
-    const again = await acquireOrThrow(store, lost, 'b') // the grant of "a" was not replicated: two clients hold the lease
-    expect(again).toBeGreaterThan(lostToken) // by the server's clock
+    // Two clients now hold `lost`. The new token is higher, because it comes from the server's clock.
+    const newPool = createPgPool(standby.url)
+    const newStore = postgresStore(newPool, { listen: false })
+    expect(await newStore.acquire(makeAcquireRequest('kept', 'b'))).toMatchObject({ is: 'held', token: keptToken })
+    const newToken = await acquireOrThrow(newStore, 'lost', 'b')
+    expect(newToken).toBeGreaterThan(lostToken)
+
     const fence = postgresFence()
-    await fence.install(after)
+    await fence.install(newPool)
     const write = async (claim: string, token: number) => {
-      const tx = await after.connect()
+      const tx = await newPool.connect()
       try {
         await tx.query('begin')
-        await fence.admit(tx, makeGrant(lost, claim, token))
+        await fence.admit(tx, makeGrant('lost', claim, token))
         await tx.query('commit')
       } finally {
         tx.release(true)
       }
     }
-    await write('b', again)
-    expect(await captureError(write('a', lostToken))).toMatchObject({ code: 'STALE_TOKEN', admitted: again })
+    await write('b', newToken)
+    expect(await captureError(write('a', lostToken))).toMatchObject({ code: 'STALE_TOKEN', admitted: newToken })
 
-    // The limit: if the new primary's clock is an hour behind, tokens of keys that it does not know are smaller.
+    // A known limit: if the new primary's clock is an hour behind, only replicated keys get higher tokens. Other keys
+    // get lower ones, which a fence rejects if it has seen the lost token.
     standby.setClock(-3_600)
-    expect(await acquireOrThrow(store, ended, 'b')).toBe(endedToken + 1) // a replicated key
-    expect(await acquireOrThrow(store, 'lost too', 'b')).toBeLessThan(lostToo) // an unknown key: fences that have seen the lost token refuse this one
-    await Promise.all([before.end(), after.end()])
+    expect(await acquireOrThrow(newStore, 'ended', 'b')).toBe(endedToken + 1)
+    expect(await acquireOrThrow(newStore, 'lost too', 'b')).toBeLessThan(secondLostToken)
+
+    await Promise.all([oldPool.end(), newPool.end()])
     await Promise.all([primary.stop(), standby.stop()])
   })
 
   it.each(clientKinds)(
-    '$name: a standby refuses LISTEN, which leaves no connections behind, and wake-ups work after the promotion',
+    'with $name, retrying LISTEN on a standby leaks no connections, and succeeds after the promotion',
     async ({ open }) => {
-      const { primary, standby, caughtUp } = await pair('async')
+      const { primary, standby, waitForReplay } = await startPrimaryAndStandby('async')
       await primary.sql(postgresSchema())
-      await caughtUp()
+      await waitForReplay()
       const connected = open(`${standby.url}?application_name=waits`, 1)
       const store = postgresStore(connected.client)
-      const left = new AbortController()
-      const watch = store.watch?.('k', { claim: 'a', signal: left.signal })[Symbol.asyncIterator]()
+
+      const stopWatching = new AbortController()
+      const watch = store.watch?.('k', { claim: 'a', signal: stopWatching.signal })[Symbol.asyncIterator]()
       const wakeUp = watch?.next()
-      await realSleep(2_000) // at least five attempts
-      const here = () => standby.sql("select from pg_stat_activity where application_name = 'waits'")
-      // One of the pool, one for the attempt. The backend of an earlier attempt may still be exiting.
-      await waitUntil('two connections at most', async () => (await here()).length <= 2)
+      await realSleep(2_000) // at least five attempts, which the standby rejects
+
+      const readSessions = () => standby.sql("select from pg_stat_activity where application_name = 'waits'")
+      // One belongs to the pool, and one to the current attempt. The backend of an earlier one may still be exiting.
+      await waitUntil('two connections at most', async () => (await readSessions()).length <= 2)
+
       await primary.kill()
       await standby.promote()
       expect(await wakeUp).toMatchObject({ done: false })
-      left.abort()
+
+      stopWatching.abort()
       await store.close()
       await connected.close()
       await Promise.all([primary.stop(), standby.stop()])
     },
   )
 
-  it('synchronous: all leases that were granted survive the promotion', async () => {
-    const { primary, standby } = await pair('sync')
-    const before = createPgPool(primary.url)
-    const old = postgresStore(before, { listen: false })
+  it('with a synchronous standby, all granted leases survive the promotion', async () => {
+    const { primary, standby } = await startPrimaryAndStandby('sync')
+    const oldPool = createPgPool(primary.url)
+    const oldStore = postgresStore(oldPool, { listen: false })
     const keys = Array.from({ length: 50 }, () => uniqueName())
-    const tokens = await Promise.all(keys.map((key) => acquireOrThrow(old, key, 'a')))
+    const tokens = await Promise.all(keys.map((key) => acquireOrThrow(oldStore, key, 'a')))
+
     await primary.kill()
     await standby.promote()
-    const after = createPgPool(standby.url)
-    const store = postgresStore(after, { listen: false })
-    // The promoted server has no synchronous standby that it would wait for.
-    const answers = await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'b'))))
-    expect(answers.map(({ is, token }) => [is, token])).toEqual(tokens.map((token) => ['held', token]))
-    expect(await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))).toEqual(
+
+    // The promoted server has no synchronous standby of its own, so its commits do not wait for one.
+    const newPool = createPgPool(standby.url)
+    const newStore = postgresStore(newPool, { listen: false })
+    const outcomes = await Promise.all(keys.map((key) => newStore.acquire(makeAcquireRequest(key, 'b'))))
+    expect(outcomes.map(({ is, token }) => [is, token])).toEqual(tokens.map((token) => ['held', token]))
+    expect(await newStore.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))).toEqual(
       keys.map(() => ({ is: 'renewed', ttlMs: HOUR_MS })),
     )
-    await Promise.all([before.end(), after.end()])
+
+    await Promise.all([oldPool.end(), newPool.end()])
     await Promise.all([primary.stop(), standby.stop()])
   })
 })
 
 describe('PgBouncer in transaction mode', () => {
-  const bench = PostgresFixture.forSuite()
+  const fixture = PostgresFixture.forSuite()
   let bouncer: PgBouncer
   beforeAll(async () => {
-    bouncer = await PgBouncer.start(bench.server, 5)
+    bouncer = await PgBouncer.start(fixture.server, 5)
   })
   afterAll(() => bouncer.stop())
 
-  it('eight clients hold one lease in turn, never two at once', async () => {
+  it('behind PgBouncer, eight clients take turns holding a lease, and never two at once', async () => {
     const clients = Array.from({ length: 8 }, () =>
       createLeases({
-        store: bench.createStore({ listen: false }, bench.createPool({ max: 3 }, bouncer.url)),
+        store: fixture.createStore({ listen: false }, fixture.createPool({ max: 3 }, bouncer.url)),
         closeStore: false,
       }),
     )
-    let inside = 0
-    let most = 0
-    let rounds = 0
+    let currentHolders = 0
+    let maxHolders = 0
+    let holdCount = 0
+
     await Promise.all(
       clients.map(async (client) => {
         for (let i = 0; i < 10; i++) {
           await client.hold('one', { waitMs: 60_000, retry: fixed({ delayMs: 20 }) }, async () => {
-            most = Math.max(most, ++inside)
-            rounds++
+            maxHolders = Math.max(maxHolders, ++currentHolders)
+            holdCount++
             await realSleep(1)
-            inside--
+            currentHolders--
           })
         }
       }),
     )
-    expect([most, rounds]).toEqual([1, 80])
-    expect(await bench.server.sql("select * from pg_locks where locktype = 'advisory'")).toEqual([])
+
+    expect(maxHolders).toBe(1)
+    expect(holdCount).toBe(80)
+    expect(await fixture.server.sql("select * from pg_locks where locktype = 'advisory'")).toEqual([])
   })
 
-  it('negative control: an advisory lock is taken on one connection, and its unlock sent on another', async () => {
-    const [a, b] = [bench.createPool({ max: 1 }, bouncer.url), bench.createPool({ max: 1 }, bouncer.url)]
-    await a.query('select pg_advisory_lock(7)')
-    const busy = await b.connect()
-    await busy.query('begin') // occupies the connection that has the lock
-    const { rows } = await a.query('select pg_advisory_unlock(7) as gone')
-    await busy.query('rollback')
-    busy.release()
+  it('negative control: an advisory lock stays held if PgBouncer sends its unlock to another session', async () => {
+    const holderPool = fixture.createPool({ max: 1 }, bouncer.url)
+    const otherPool = fixture.createPool({ max: 1 }, bouncer.url)
+    await holderPool.query('select pg_advisory_lock(7)')
+
+    const otherTx = await otherPool.connect()
+    await otherTx.query('begin') // occupies the server session that has the lock
+    const { rows } = await holderPool.query('select pg_advisory_unlock(7) as gone')
+    await otherTx.query('rollback')
+    otherTx.release()
+
     expect(rows).toEqual([{ gone: false }])
-    expect(await bench.server.sql("select * from pg_locks where locktype = 'advisory'")).toHaveLength(1)
-    await bench.server.sql("select pg_terminate_backend(pid) from pg_locks where locktype = 'advisory'")
+    expect(await fixture.server.sql("select * from pg_locks where locktype = 'advisory'")).toHaveLength(1)
+    await fixture.server.sql("select pg_terminate_backend(pid) from pg_locks where locktype = 'advisory'")
   })
 
-  it('a store without listen: false reports that wake-ups do not arrive, and its waiters poll', async () => {
-    const heard: unknown[] = []
-    const store = bench.createStore({}, bench.createPool({}, bouncer.url))
+  it('a store that listens through PgBouncer reports that wake-ups do not arrive, and its waiters poll', async () => {
+    const watchErrors: unknown[] = []
+    const store = fixture.createStore({}, fixture.createPool({}, bouncer.url))
     const client = createLeases({
       store,
       closeStore: false,
-      onEvent: (event) => event.type === 'watch-failed' && heard.push(event.cause),
+      onEvent: (event) => event.type === 'watch-failed' && watchErrors.push(event.cause),
     })
     const key = uniqueName()
-    const other = bench.createStore({ listen: false })
-    await acquireOrThrow(other, key, 'a')
-    const lease = client.acquire(key, { waitMs: 60_000 })
-    await waitUntil('the event', () => heard.length > 0)
-    expect(heard[0]).toMatchObject({ outcome: 'none', message: expect.stringMatching(/receives no notifications/) })
-    await other.release(makeGrant(key, 'a'))
-    await (await lease).release()
+    const holderStore = fixture.createStore({ listen: false })
+    await acquireOrThrow(holderStore, key, 'a')
+
+    const waitingAcquire = client.acquire(key, { waitMs: 60_000 })
+    await waitUntil('the event', () => watchErrors.length > 0)
+    expect(watchErrors[0]).toMatchObject({
+      outcome: 'none',
+      message: expect.stringMatching(/receives no notifications/),
+    })
+
+    await holderStore.release(makeGrant(key, 'a'))
+    await (await waitingAcquire).release()
     await client.close()
   })
 })
 
+// `setClock` sets an offset from the machine's clock, in seconds, which remains in effect for the next test.
 describe('a server whose clock is changed', () => {
-  const bench = PostgresFixture.forSuite({ clock: true })
+  const fixture = PostgresFixture.forSuite({ clock: true })
 
-  it('forward by an hour: leases expire, the next renewal reports the loss, and tokens rise', async () => {
-    const store = bench.createStore()
+  it('if the clock jumps forward, leases expire, the next renewal reports the loss, and tokens rise', async () => {
+    const store = fixture.createStore()
     const client = createLeases({ store, closeStore: false })
     const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 600_000 })
-    bench.server.setClock(3_600)
-    const next = await acquireOrThrow(store, key, 'b')
-    expect(next).toBeGreaterThan(lease.token)
+
+    fixture.server.setClock(3_600)
+
+    const nextToken = await acquireOrThrow(store, key, 'b')
+    expect(nextToken).toBeGreaterThan(lease.token)
     expect(await captureError(lease.renew())).toMatchObject({ reason: 'taken' })
     expect(lease.signal.aborted).toBe(true)
     await client.close()
   })
 
-  it('back by two hours: leases stay held, and the tokens of all keys go on rising', async () => {
-    const store = bench.createStore()
-    const [held, free] = [uniqueName(), uniqueName()]
-    const many = [uniqueName(), uniqueName(), uniqueName()] // which share a batch
-    await acquireOrThrow(store, held, 'a', { ttlMs: 60_000 })
-    const before = await acquireOrThrow(store, free, 'a')
-    await store.release(makeGrant(free, 'a'))
-    const manyBefore = await Promise.all(many.map((key) => acquireOrThrow(store, key, 'a')))
-    await Promise.all(many.map((key) => store.release(makeGrant(key, 'a'))))
-    const pruning = bench.createStore({ table: 'pruned' })
-    const pruned = await acquireOrThrow(pruning, 'k', 'a')
-    await pruning.release(makeGrant('k', 'a'))
-    expect(await pruning.prune({ olderThanMs: 0 })).toBe(1)
-    bench.server.setClock(-3_600)
-    expect(await acquireOrThrow(pruning, 'k', 'b')).toBe(pruned + 1)
-    expect(await store.acquire(makeAcquireRequest(held, 'b'))).toMatchObject({ is: 'held' })
-    expect(await store.renew([{ key: held, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
-    expect(await acquireOrThrow(store, free, 'b')).toBe(before + 1)
-    const manyAfter = await Promise.all(many.map((key) => acquireOrThrow(store, key, 'b')))
-    expect(manyAfter).toEqual(manyBefore.map((token) => token + 1))
-    await store.release(makeGrant(held, 'a'))
-    await acquireOrThrow(store, held, 'b')
+  it('if the clock jumps back, leases stay held, and the tokens of free and pruned keys keep rising', async () => {
+    const store = fixture.createStore()
+    const heldKey = uniqueName()
+    const freeKey = uniqueName()
+    const batchKeys = [uniqueName(), uniqueName(), uniqueName()]
+    await acquireOrThrow(store, heldKey, 'a', { ttlMs: 60_000 })
+    const freeToken = await acquireOrThrow(store, freeKey, 'a')
+    await store.release(makeGrant(freeKey, 'a'))
+    const batchTokensBefore = await Promise.all(batchKeys.map((key) => acquireOrThrow(store, key, 'a')))
+    await Promise.all(batchKeys.map((key) => store.release(makeGrant(key, 'a'))))
+
+    const prunedStore = fixture.createStore({ table: 'pruned' })
+    const prunedToken = await acquireOrThrow(prunedStore, 'k', 'a')
+    await prunedStore.release(makeGrant('k', 'a'))
+    expect(await prunedStore.prune({ olderThanMs: 0 })).toBe(1)
+
+    fixture.server.setClock(-3_600) // two hours back from where the previous test left it
+
+    expect(await acquireOrThrow(prunedStore, 'k', 'b')).toBe(prunedToken + 1)
+    expect(await store.acquire(makeAcquireRequest(heldKey, 'b'))).toMatchObject({ is: 'held' })
+    expect(await store.renew([{ key: heldKey, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
+    expect(await acquireOrThrow(store, freeKey, 'b')).toBe(freeToken + 1)
+    const batchTokensAfter = await Promise.all(batchKeys.map((key) => acquireOrThrow(store, key, 'b')))
+    expect(batchTokensAfter).toEqual(batchTokensBefore.map((token) => token + 1))
+
+    await store.release(makeGrant(heldKey, 'a'))
+    await acquireOrThrow(store, heldKey, 'b')
   })
 
   it('daylight saving does not change the expiry of a lease', async () => {
-    const berlin = bench.createPool({ options: '-c timezone=Europe/Berlin' })
-    const store = bench.createStore({}, berlin)
-    const one = async (sql: string) => Object.values((await berlin.query<object>(sql)).rows[0] ?? {})[0] as unknown
-    const naiveHours: unknown[] = []
-    // The clocks change in Berlin at these times, in March and in October.
-    for (const at of ['2027-03-28T01:00:00Z', '2027-10-31T01:00:00Z']) {
+    const berlinPool = fixture.createPool({ options: '-c timezone=Europe/Berlin' })
+    const store = fixture.createStore({}, berlinPool)
+    const selectValue = async (sql: string) =>
+      Object.values((await berlinPool.query<object>(sql)).rows[0] ?? {})[0] as unknown
+    const naiveRemainingHours: unknown[] = []
+
+    // Berlin's clocks change at these times. Each lease is acquired a minute before, and checked a second after.
+    for (const changeTime of ['2027-03-28T01:00:00Z', '2027-10-31T01:00:00Z']) {
       const key = uniqueName()
-      const changeInSeconds = Math.round((Date.parse(at) - Date.now()) / 1_000)
-      bench.server.setClock(changeInSeconds - 60)
+      const changeInSeconds = Math.round((Date.parse(changeTime) - Date.now()) / 1_000)
+      fixture.server.setClock(changeInSeconds - 60)
       await acquireOrThrow(store, key, 'a', { ttlMs: 600_000 })
-      const until = await one("select (localtimestamp + interval '600 s')::text")
-      bench.server.setClock(changeInSeconds + 1)
+      const naiveExpiry = await selectValue("select (localtimestamp + interval '600 s')::text")
+
+      fixture.server.setClock(changeInSeconds + 1)
       expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
       expect(await store.renew([{ key, claim: 'a', ttlMs: 600_000 }])).toMatchObject([{ is: 'renewed' }])
       expect((await store.inspect(key))?.remainingMs).toBeLessThanOrEqual(600_000)
-      naiveHours.push(await one(`select round(extract(epoch from timestamp '${until}' - localtimestamp) / 3600)::int`))
+      naiveRemainingHours.push(
+        await selectValue(`select round(extract(epoch from timestamp '${naiveExpiry}' - localtimestamp) / 3600)::int`),
+      )
     }
-    expect(naiveHours).toEqual([-1, 1]) // by local time one would expire an hour early, the other an hour late
+
+    // Negative control: by local time, the first lease would expire an hour early, and the second an hour late.
+    expect(naiveRemainingHours).toEqual([-1, 1])
   })
 
-  it("negative control: with the clients' clocks two hold the lock at once", async () => {
-    const pool = bench.createPool()
+  it("negative control: a lock that trusts its clients' clocks has two holders if those clocks differ", async () => {
+    const pool = fixture.createPool()
     await pool.query('create table naive_clock (key text primary key, claim text, expires_ms bigint)')
-    const acquire = async (claim: string, nowMs: number) => {
+    const naiveAcquire = async (claim: string, clientNowMs: number) => {
       const { rowCount } = await pool.query(
         'insert into naive_clock as n values ($1, $2, $3) on conflict (key) do update set claim = excluded.claim, expires_ms = excluded.expires_ms where n.expires_ms < $4',
-        ['k', claim, nowMs + 60_000, nowMs],
+        ['k', claim, clientNowMs + 60_000, clientNowMs],
       )
       return rowCount === 1
     }
     const nowMs = 1_800_000_000_000
-    expect(await acquire('behind', nowMs - 300_000)).toBe(true)
-    expect(await acquire('ahead', nowMs + 300_000)).toBe(true)
+
+    expect(await naiveAcquire('behind', nowMs - 300_000)).toBe(true)
+    expect(await naiveAcquire('ahead', nowMs + 300_000)).toBe(true)
   })
 })
 
 describe('fifty processes with an empty database', () => {
-  const bench = PostgresFixture.forSuite()
+  const fixture = PostgresFixture.forSuite()
 
-  it('create the tables at the same time without an error, and each key has one holder', async () => {
+  // Five workers install the tables through their first acquire, while 45 psql processes run the schema's SQL.
+  it('fifty processes create the tables concurrently without an error, and each key gets one holder', async () => {
     const program = fileURLToPath(new URL('worker.mjs', import.meta.url))
     const workers = Array.from({ length: 5 }, () =>
-      fork(program, [bench.server.url], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] }),
+      fork(program, [fixture.server.url], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] }),
     )
+
     try {
+      // A worker's first message says that it is ready, and its second has its results.
       await Promise.all(workers.map((worker) => once(worker, 'message')))
-      const answers = Promise.all(workers.map(async (worker) => (await once(worker, 'message'))[0] as unknown))
+      const pendingReports = Promise.all(workers.map(async (worker) => (await once(worker, 'message'))[0] as unknown))
       for (const worker of workers) worker.send('go')
-      const bare = Array.from({ length: 45 }, async () => {
-        const psql = spawn(programPath('psql'), ['-q', '-v', 'ON_ERROR_STOP=1', bench.server.url], {
+      const psqlExitCodes = Array.from({ length: 45 }, async () => {
+        const psql = spawn(programPath('psql'), ['-q', '-v', 'ON_ERROR_STOP=1', fixture.server.url], {
           stdio: ['pipe', 'ignore', 'inherit'],
         })
         psql.stdin.end(postgresSchema())
         return (await once(psql, 'exit'))[0] as number
       })
-      expect(await Promise.all(bare)).toEqual(bare.map(() => 0))
-      const said = (await answers) as { granted: string[]; error?: string }[]
-      expect(said.flatMap(({ error }) => error ?? [])).toEqual([])
-      expect(said.flatMap(({ granted: keys }) => keys).sort()).toEqual(Array.from({ length: 10 }, (_, i) => `key ${i}`))
+
+      expect(await Promise.all(psqlExitCodes)).toEqual(psqlExitCodes.map(() => 0))
+      const reports = (await pendingReports) as { granted: string[]; error?: string }[]
+      expect(reports.flatMap(({ error }) => error ?? [])).toEqual([])
+      expect(reports.flatMap(({ granted }) => granted).sort()).toEqual(Array.from({ length: 10 }, (_, i) => `key ${i}`))
     } finally {
       for (const worker of workers) worker.kill('SIGKILL')
     }

@@ -1,4 +1,5 @@
-// Acquires ten keys on a server without tables, at the same time as other processes, and prints those it was granted.
+// On its parent's message, tries to acquire ten keys on a server without tables, concurrently with other processes.
+// Replies with the keys that it was granted.
 import pg from 'pg'
 import { postgresStore } from '../../../../dist/stores/postgres/index.js'
 
@@ -12,8 +13,9 @@ process.on('message', async () => {
     await Promise.all(
       Array.from({ length: 10 }, async (_, i) => {
         const key = `key ${i}`
-        const asked = { key, claim: `${process.pid} ${i}`, holder: `${process.pid}`, ttlMs: 600_000 }
-        const { is } = await store.acquire(asked, { timeoutMs: 60_000 }) // its installation waits for all others
+        const request = { key, claim: `${process.pid} ${i}`, holder: `${process.pid}`, ttlMs: 600_000 }
+        // The timeout is long, because installing the tables waits for all other processes that install them.
+        const { is } = await store.acquire(request, { timeoutMs: 60_000 })
         if (is === 'granted') granted.push(key)
       }),
     )
