@@ -57,10 +57,11 @@ describe('failover to a standby', () => {
     await acquireOrThrow(oldStore, 'more', 'a') // A release does not wait for the disk, so this grant flushes it.
     await waitForReplay()
 
-    // Before its promotion, the standby grants nothing.
+    // Before its promotion, the standby rejects an acquire with a temporary error.
     const standbyStore = postgresStore(createPgPool(standby.url))
     expect(await captureError(standbyStore.acquire(makeAcquireRequest('x', 'a')))).toMatchObject({
       outcome: 'none',
+      permanent: false,
       message: expect.stringMatching(/standby/),
     })
 
