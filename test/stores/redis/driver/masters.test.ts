@@ -1,4 +1,5 @@
-// Listings and pruning on a real Cluster, through clients whose list of masters is out of date.
+// Listing and pruning must scan every master of a Cluster, even if the client's list of masters is out of date. That
+// list misses a new shard, and ioredis drops a node from it whenever the node's connection closes.
 import { Cluster } from 'ioredis'
 import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
@@ -14,7 +15,7 @@ import { clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, makeGrant, uniqueName } from '../harness.js'
 
 const HOST = '127.0.0.1'
-const COUNT = 30
+const KEY_COUNT = 30
 
 let cluster: RedisCluster
 beforeAll(async () => {
@@ -22,8 +23,8 @@ beforeAll(async () => {
 })
 afterAll(() => cluster?.stop())
 
-const onMasters = (...command: string[]) => Promise.all(cluster.ports.map((port) => redisCli(port, ...command)))
-const keysOf = (prefix: string) => Array.from({ length: COUNT }, (_, i) => prefix + i)
+const runOnMasters = (...command: string[]) => Promise.all(cluster.ports.map((port) => redisCli(port, ...command)))
+const makeKeys = (prefix: string) => Array.from({ length: KEY_COUNT }, (_, i) => prefix + i)
 
 async function connect(kind = getClientKind('ioredis 6')): Promise<RedisClient> {
   const { client, close } = await kind.cluster(cluster)
@@ -31,7 +32,7 @@ async function connect(kind = getClientKind('ioredis 6')): Promise<RedisClient> 
   return client
 }
 
-function ioredisWith(options: object): Cluster {
+function connectIoredis(options: object): Cluster {
   const nodes = cluster.ports.map((port) => ({ host: HOST, port }))
   const client = new Cluster(nodes, options).on('error', () => {})
   onTestFinished(() => client.disconnect())
@@ -40,7 +41,7 @@ function ioredisWith(options: object): Cluster {
 
 async function acquireAll(client: RedisClient, prefix: string): Promise<void> {
   const store = redisStore(client)
-  await Promise.all(keysOf(prefix).map((key) => acquireOrThrow(store, key, 'a')))
+  await Promise.all(makeKeys(prefix).map((key) => acquireOrThrow(store, key, 'a')))
 }
 
 async function countListed(store: LeaseStore, prefix: string): Promise<number> {
@@ -58,47 +59,59 @@ async function dropNode(client: RedisClient, port: number): Promise<void> {
 }
 
 describe.each(['ioredis 6', 'ioredis 5'].map(getClientKind))('$name', (kind) => {
+  // Prefixes without braces, with a hash tag, with an unmatched brace, and with empty braces.
   it.each(['NAME:', '{NAME}:', '{NAME:', '{}NAME:'])(
     'a listing of the prefix %s is complete after any master has closed its connections',
-    async (form) => {
-      const [client, prefix] = [await connect(kind), form.replace('NAME', uniqueName())]
+    async (prefixTemplate) => {
+      const client = await connect(kind)
+      const prefix = prefixTemplate.replace('NAME', uniqueName())
       await acquireAll(client, prefix)
+
       for (const port of cluster.ports) {
         await dropNode(client, port)
-        expect(await countListed(redisStore(client), prefix)).toBe(COUNT)
+        expect(await countListed(redisStore(client), prefix)).toBe(KEY_COUNT)
       }
     },
   )
 
-  it('the store and the fence prune a master that has closed its connections', async () => {
+  it('the store and the fence prune all keys after a master has closed its connections', async () => {
     const client = await connect(kind)
     const store = redisStore(client, { prefix: `${uniqueName('store')}:` })
     const fence = redisFence(client, { prefix: `${uniqueName('fence')}:`, birthMark: false })
-    for (const key of keysOf('order:')) {
+    for (const key of makeKeys('order:')) {
       await store.release(makeGrant(key, 'a', await acquireOrThrow(store, key, 'a')))
       await fence.run(grantWithToken(key, OLD_TOKEN), { script: 'return 1' })
     }
+
     for (const prune of [() => store.prune({ olderThanMs: 0 }), () => fence.prune(OLDER_THAN_A_WEEK)]) {
       await dropNode(client, cluster.ports[0] as number)
-      expect(await prune()).toBe(COUNT)
+      expect(await prune()).toBe(KEY_COUNT)
     }
   })
 })
 
-it('a login that may use only some keys of a Cluster lists them, whatever the prefix', async () => {
-  await onMasters('acl', 'setuser', 'narrow', 'on', '>secret', '+@all', '~holdfast:own:job:*', '~holdfast:own:{one}:*')
-  const worker = await connect()
-  for (const prefix of ['own:job:', 'own:{one}:']) await acquireAll(worker, prefix)
-  const client = ioredisWith({ redisOptions: { username: 'narrow', password: 'secret' } })
-  const counts = ['own:job:', 'own:{one}:', 'own:{on', 'own:'].map((prefix) => countListed(redisStore(client), prefix))
-  expect(await Promise.all(counts)).toEqual([COUNT, COUNT, COUNT, 2 * COUNT])
+it('a user whose ACL allows only some keys of a Cluster can list them, also by a broader prefix', async () => {
+  const allowedKeys = ['~holdfast:own:job:*', '~holdfast:own:{one}:*']
+  await runOnMasters('acl', 'setuser', 'narrow', 'on', '>secret', '+@all', ...allowedKeys)
+  const unrestrictedClient = await connect()
+  for (const prefix of ['own:job:', 'own:{one}:']) await acquireAll(unrestrictedClient, prefix)
+  const restrictedClient = connectIoredis({ redisOptions: { username: 'narrow', password: 'secret' } })
+
+  const prefixes = ['own:job:', 'own:{one}:', 'own:{on', 'own:']
+  const counts = await Promise.all(prefixes.map((prefix) => countListed(redisStore(restrictedClient), prefix)))
+
+  expect(counts).toEqual([KEY_COUNT, KEY_COUNT, KEY_COUNT, 2 * KEY_COUNT])
 })
 
 describe('a client that knows the replicas', () => {
-  /** Returns the prefix of new leases. A Cluster announces a replica only after its first write. */
-  async function replicatedLeases(): Promise<string> {
+  /**
+   * Acquires new leases, waits until the first master announces all replicas, and returns the prefix of the leases. A
+   * Cluster announces a replica only after its first write.
+   */
+  async function createReplicatedLeases(): Promise<string> {
     const prefix = `${uniqueName()}:`
     await acquireAll(await connect(), prefix)
+
     await waitUntil('the replicas in CLUSTER SLOTS', async () => {
       // The nodes of this Cluster rarely exchange messages by themselves.
       await Promise.all(
@@ -110,80 +123,101 @@ describe('a client that knows the replicas', () => {
     return prefix
   }
 
-  it('ioredis with scaleReads lists a master that has closed its connections', async () => {
-    const prefix = await replicatedLeases()
-    const client = ioredisWith({ scaleReads: 'slave' })
+  it('with scaleReads, a listing of ioredis is complete after a master has closed its connections', async () => {
+    const prefix = await createReplicatedLeases()
+    const client = connectIoredis({ scaleReads: 'slave' })
     await client.ping()
+
     await dropNode(client, cluster.ports[1] as number)
-    expect(await countListed(redisStore(client), prefix)).toBe(COUNT)
+
+    expect(await countListed(redisStore(client), prefix)).toBe(KEY_COUNT)
   })
 
   /** Returns a function that counts one shard's leases, through a client that has dropped all nodes but its replica. */
-  async function withOnlyTheReplica(Client: typeof Cluster): Promise<() => Promise<number>> {
-    const prefix = `{${await replicatedLeases()}}`
-    const first = cluster.ports[0] as number // only this master is sure to announce the replicas
-    const client = new Client([{ host: HOST, port: first }]).on('error', () => {})
+  async function connectToReplicaOnly(ClusterClient: typeof Cluster): Promise<() => Promise<number>> {
+    const prefix = `{${await createReplicatedLeases()}}` // the hash tag puts all keys on one shard
+    const firstMasterPort = cluster.ports[0] as number // only this master is sure to announce the replicas
+    const client = new ClusterClient([{ host: HOST, port: firstMasterPort }]).on('error', () => {})
     onTestFinished(() => client.disconnect())
     const store = redisStore(client)
     await acquireAll(client, prefix)
-    expect(await countListed(store, prefix)).toBe(COUNT)
-    const ownReplicas = await redisCli(first, 'cluster', 'replicas', (await cluster.findSlotOwner(hashSlot(prefix))).id)
+    expect(await countListed(store, prefix)).toBe(KEY_COUNT)
+
+    const shardMaster = await cluster.findSlotOwner(hashSlot(prefix))
+    const shardReplicas = await redisCli(firstMasterPort, 'cluster', 'replicas', shardMaster.id)
     for (const { port } of [...cluster.nodes, ...cluster.replicas]) {
-      if (!ownReplicas.includes(`:${port}@`)) await dropNode(client, port)
+      if (!shardReplicas.includes(`:${port}@`)) await dropNode(client, port)
     }
     expect(client.nodes()).toHaveLength(1)
+
     return () => countListed(store, prefix)
   }
 
-  it('ioredis 5 lists a shard although only the connection to its replica is left', async () => {
-    const count = await withOnlyTheReplica(Cluster5 as never)
-    expect(await Promise.all([count(), count(), count()])).toEqual([COUNT, COUNT, COUNT])
+  it("if ioredis 5 is connected only to a shard's replica, concurrent listings are complete", async () => {
+    const countLeases = await connectToReplicaOnly(Cluster5 as never)
+
+    const counts = await Promise.all([countLeases(), countLeases(), countLeases()])
+
+    expect(counts).toEqual([KEY_COUNT, KEY_COUNT, KEY_COUNT])
   })
 
-  it('with the oldest ioredis, concurrent listings of such a shard are complete or fail', async () => {
-    const count = await withOnlyTheReplica(requireOldClient<typeof import('ioredis')>('ioredis').Cluster)
-    const results = await Promise.all([count(), count(), count()].map((listing) => listing.catch(String)))
-    for (const result of results) expect(result).toBeOneOf([COUNT, expect.stringContaining('knows no primary')])
-    expect(await count()).toBe(COUNT)
+  // While one refresh of the slots is in progress, early releases of ioredis 5 end another one without waiting for it.
+  it("if the oldest ioredis is connected only to a shard's replica, each listing is complete or fails", async () => {
+    const countLeases = await connectToReplicaOnly(requireOldClient<typeof import('ioredis')>('ioredis').Cluster)
+
+    const listings = [countLeases(), countLeases(), countLeases()]
+    const results = await Promise.all(listings.map((listing) => listing.catch(String)))
+
+    for (const result of results) expect(result).toBeOneOf([KEY_COUNT, expect.stringContaining('knows no primary')])
+    expect(await countLeases()).toBe(KEY_COUNT)
   })
 
-  it('node-redis with useReplicas lists while the replicas hang', async () => {
-    const prefix = await replicatedLeases()
+  it('with useReplicas, a listing of node-redis is complete while the replicas hang', async () => {
+    const prefix = await createReplicatedLeases()
     const client = createCluster({ rootNodes: [{ url: `redis://${HOST}:${cluster.ports[0]}` }], useReplicas: true })
     await client.on('error', () => {}).connect()
     onTestFinished(() => client.destroy())
     const store = redisStore(client)
     await countListed(store, prefix) // a store's first call reads the version from any node
+
     for (const replica of cluster.replicas) {
       await replica.freeze()
       onTestFinished(() => replica.thaw())
     }
-    for (let round = 0; round < 12; round++) expect(await countListed(store, prefix)).toBe(COUNT)
+
+    for (let round = 0; round < 12; round++) expect(await countListed(store, prefix)).toBe(KEY_COUNT)
   })
 })
 
 // This test comes last, because it leaves the Cluster without one of its shards.
-it('a listing includes a shard that is newer than its client, and fails while that shard is down', async () => {
+it('a listing includes a shard that was added after its client connected, and fails while it is down', async () => {
   const clients = await Promise.all(clientKinds.map(connect))
   // The open brace makes this prefix a part of each hash tag that follows it.
-  const countAll = () => Promise.all(clients.map((client) => countListed(redisStore(client), '{new:')))
-  expect(await countAll()).toEqual(clients.map(() => 0))
+  const countWithEachClient = () => Promise.all(clients.map((client) => countListed(redisStore(client), '{new:')))
+  expect(await countWithEachClient()).toEqual(clients.map(() => 0))
 
-  const added = await RedisServer.start('--cluster-enabled', 'yes')
-  onTestFinished(() => added.stop())
-  const [id, slot] = [await redisCli(added.port, 'cluster', 'myid'), String(hashSlot('new:added'))]
-  await onMasters('flushall') // only an empty slot can change its owner without a migration
-  await onMasters('cluster', 'meet', HOST, String(added.port))
-  await waitUntil('the new node', async () => (await redisCli(added.port, 'cluster', 'info')).includes('state:ok'))
-  await redisCli(added.port, 'cluster', 'setslot', slot, 'importing', (await cluster.findSlotOwner(Number(slot))).id)
-  await redisCli(added.port, 'cluster', 'setslot', slot, 'node', id)
-  await waitUntil('the new shard', async () => (await onMasters('cluster', 'slots')).every((one) => one.includes(id)))
+  // A new node joins the Cluster, and takes over the slot of the hash tag {new:added}.
+  const newNode = await RedisServer.start('--cluster-enabled', 'yes')
+  onTestFinished(() => newNode.stop())
+  const newNodeId = await redisCli(newNode.port, 'cluster', 'myid')
+  const slot = String(hashSlot('new:added'))
+  await runOnMasters('flushall') // only an empty slot can change its owner without a migration
+  await runOnMasters('cluster', 'meet', HOST, String(newNode.port))
+  await waitUntil('the new node', async () => (await redisCli(newNode.port, 'cluster', 'info')).includes('state:ok'))
+  const previousOwner = await cluster.findSlotOwner(Number(slot))
+  await redisCli(newNode.port, 'cluster', 'setslot', slot, 'importing', previousOwner.id)
+  await redisCli(newNode.port, 'cluster', 'setslot', slot, 'node', newNodeId)
+  await waitUntil('the new shard', async () =>
+    (await runOnMasters('cluster', 'slots')).every((slotMap) => slotMap.includes(newNodeId)),
+  )
+
+  // Another client writes the leases, so that no redirection updates the clients under test.
   await acquireAll(await connect(), '{new:added}')
-  expect(await countAll()).toEqual(clients.map(() => COUNT))
+  expect(await countWithEachClient()).toEqual(clients.map(() => KEY_COUNT))
 
-  const impatient = ioredisWith({ maxRedirections: 1 })
-  await impatient.ping()
-  await dropNode(impatient, added.port)
-  await added.kill()
-  await expect(countListed(redisStore(impatient), '{new:')).rejects.toThrow('a listing')
+  const failFastClient = connectIoredis({ maxRedirections: 1 })
+  await failFastClient.ping()
+  await dropNode(failFastClient, newNode.port)
+  await newNode.kill()
+  await expect(countListed(redisStore(failFastClient), '{new:')).rejects.toThrow('a listing')
 })

@@ -1,5 +1,9 @@
-// A failover behind one address and a hung connection, with a plain client: its errors name the remedy, and the store
-// replaces the connections that it has opened.
+// Failovers behind one address and half-open connections, with a plain client instead of `redisConnection`. Holdfast
+// never replaces the application's client, so its errors name the remedy. It does replace the connection that it opens
+// itself to run WAIT for the `replicas` option.
+//
+// An endpoint is a proxy in front of a primary and its replica. After `failOver()`, open connections stay with the
+// demoted primary. After `silence()`, they are half-open. In both cases, a new connection works.
 import { Redis, type RedisOptions } from 'ioredis'
 import { createClient } from 'redis'
 import { describe, it, type TestContext, vi } from 'vitest'
@@ -11,7 +15,7 @@ import { type RedisReplication, RedisServer, redisCli } from '../../../servers/r
 import { RedisPrimaryEndpoint } from '../../../servers/redis-address.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { getClientKind } from '../clients.js'
-import { uniqueName } from '../harness.js'
+import { HOUR_MS, uniqueName } from '../harness.js'
 import {
   captureErrorMessage,
   createLockProbe,
@@ -28,7 +32,7 @@ vi.setConfig({ maxConcurrency: 32 })
 /** With these options, ioredis is ready before the server has responded, as older releases can be. */
 const NO_HANDSHAKE = { enableReadyCheck: false, disableClientInfo: true }
 
-function connect(url: string, options: RedisOptions, { onTestFinished }: TestContext): Redis {
+function connectIoredis(url: string, options: RedisOptions, { onTestFinished }: TestContext): Redis {
   const client = new Redis(url, options as object).on('error', noop)
   onTestFinished(() => client.disconnect())
   return client
@@ -40,51 +44,59 @@ async function connectNodeRedis(options: object, { onTestFinished }: TestContext
   return client
 }
 
-describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () => {
-  it('with the options that version 1.3.0 advised, locks on ioredis recover from both events', async (test) => {
-    const address = await startAddress(test)
+describe.concurrent('with a plain client', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () => {
+  it('ioredis with the options that Holdfast 1.3.0 advised recovers from a failover and a half-open connection', async (test) => {
+    const endpoint = await startAddress(test)
     const reconnectOnError = (error: Error) => /\b(READONLY|MOVED)\b/.test(error.message)
-    const client = connect(address.url, { socketTimeout: 5_000, reconnectOnError }, test)
-    await expectRecovery([address], createLockProbe(redisStore(client), test))
+    const client = connectIoredis(endpoint.url, { socketTimeout: 5_000, reconnectOnError }, test)
+
+    await expectRecovery([endpoint], createLockProbe(redisStore(client), test))
   })
 
-  it('after the failover of a Cluster of one shard, the error of a default client names the remedy', async (test) => {
-    const address = await startAddress(test, RedisPrimaryEndpoint.startClustered())
-    const client = connect(address.url, {}, test)
+  it('after the failover of a one-shard Cluster, lock and cache errors advise redisConnection', async (test) => {
+    const endpoint = await startAddress(test, RedisPrimaryEndpoint.startClustered())
+    const client = connectIoredis(endpoint.url, {}, test)
     const store = redisStore(client)
     await store.inspect('connected')
-    await address.failOver()
+
+    await endpoint.failOver()
+
     const remedy = /pass redisConnection.*MOVED/
     test.expect(await captureErrorMessage(createLockProbe(store, test, 10_000))).toMatch(remedy)
     const cacheStore = redisCacheStore(client) as CacheBackend
     test.expect(await captureErrorMessage(() => cacheStore.read(['name']))).toMatch(remedy)
   })
 
+  // A fence must use the client through which the application reads, so it does not accept `redisConnection`.
   it.for([
     ['ioredis 6', 'READONLY', () => RedisPrimaryEndpoint.start()],
     ['node-redis 6', 'READONLY', () => RedisPrimaryEndpoint.start()],
     ['ioredis 6', 'MOVED', () => RedisPrimaryEndpoint.startClustered()],
   ] as const)(
-    "on %s, the fence does not advise redisConnection for the application's client after %s",
-    async (row, test) => {
-      const [name, code, start] = row
-      const address = await startAddress(test, start())
-      const { client, close } = await getClientKind(name).standalone(address.proxy.port)
+    'on %s, a fence that gets %s after a failover advises repeating the work, not redisConnection',
+    async ([clientName, errorCode, startEndpoint], test) => {
+      const endpoint = await startAddress(test, startEndpoint())
+      const { client, close } = await getClientKind(clientName).standalone(endpoint.proxy.port)
       test.onTestFinished(close)
       const fence = redisFence(client, { birthMark: false })
       const write = () => fence.set({ key: 'key', token: 1, claim: 'a', holder: 'a' }, '{key}:state', 'paid')
       await write()
-      await address.failOver()
+
+      await endpoint.failOver()
       const message = await captureErrorMessage(write)
-      test.expect(message).toMatch(new RegExp(`repeat the work from its first read.*${code}`))
+
+      test.expect(message).toMatch(new RegExp(`repeat the work from its first read.*${errorCode}`))
       test.expect(message).not.toMatch(/redisConnection/)
     },
   )
 
-  it("after a timeout, the fence does not advise redisConnection for the application's client", async (test) => {
-    const address = await startAddress(test)
-    address.proxy.hang()
-    const message = await captureErrorMessage(redisFence(connect(address.url, { commandTimeout: 100 }, test)).install)
+  it('after a timeout, the fence advises a new client, not redisConnection', async (test) => {
+    const endpoint = await startAddress(test)
+    endpoint.proxy.hang()
+    const fence = redisFence(connectIoredis(endpoint.url, { commandTimeout: 100 }, test))
+
+    const message = await captureErrorMessage(fence.install)
+
     test.expect(message).toMatch(/gone silent, create a new client and fence/)
     test.expect(message).not.toMatch(/redisConnection/)
   })
@@ -92,127 +104,150 @@ describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () =
   it.for([
     ['ioredis 6', 'pass redisConnection(() => new Redis(...))'],
     ['node-redis 6', 'pass redisConnection(() => createClient(...))'],
-  ] as const)('a default client of %s is left alone, and errors name the remedy', async ([name, remedy], test) => {
-    const address = await startAddress(test)
-    const { client, close } = await getClientKind(name).standalone(address.proxy.port)
-    test.onTestFinished(close)
-    await redisStore(client).inspect('connected')
-    await address.failOver()
-    test
-      .expect(await captureErrorMessage(createLockProbe(redisStore(client), test, 10_000)))
-      .toContain(`to find the new primary, ${remedy}`)
-    address.silence()
-    test
-      .expect(await captureErrorMessage(createLockProbe(redisStore(client), test)))
-      .toContain(`gone silent, ${remedy}`)
-    test.expect(address.proxy.counts.accepted).toBe(1)
-  })
+  ] as const)(
+    'on %s, errors after a failover and on a half-open connection advise redisConnection, and nothing reconnects',
+    async ([clientName, remedy], test) => {
+      const endpoint = await startAddress(test)
+      const { client, close } = await getClientKind(clientName).standalone(endpoint.proxy.port)
+      test.onTestFinished(close)
+      await redisStore(client).inspect('connected')
 
-  it('the error after the commandTimeout of ioredis names redisConnection', async (test) => {
-    const address = await startAddress(test)
-    address.proxy.hang()
-    const store = redisStore(connect(address.url, { commandTimeout: 100 }, test))
+      await endpoint.failOver()
+      const failoverMessage = await captureErrorMessage(createLockProbe(redisStore(client), test, 10_000))
+      test.expect(failoverMessage).toContain(`to find the new primary, ${remedy}`)
+
+      endpoint.silence()
+      const timeoutMessage = await captureErrorMessage(createLockProbe(redisStore(client), test))
+      test.expect(timeoutMessage).toContain(`gone silent, ${remedy}`)
+
+      test.expect(endpoint.proxy.counts.accepted).toBe(1)
+    },
+  )
+
+  it("after the commandTimeout of ioredis, the store's error advises redisConnection", async (test) => {
+    const endpoint = await startAddress(test)
+    endpoint.proxy.hang()
+    const store = redisStore(connectIoredis(endpoint.url, { commandTimeout: 100 }, test))
+
     test.expect(await captureErrorMessage(() => store.inspect('key'))).toMatch(/redisConnection/)
   })
 
-  it('the error of a quorum whose connections are unresponsive names redisConnection', async (test) => {
-    const addresses = await Promise.all([1, 2, 3].map(() => startAddress(test)))
+  it('if all connections of a quorum hang, its errors advise redisConnection', async (test) => {
+    const endpoints = await Promise.all([1, 2, 3].map(() => startAddress(test)))
     const store = quorumStore(
-      addresses.map(({ url }) => redisStore(connect(url, {}, test))),
+      endpoints.map(({ url }) => redisStore(connectIoredis(url, {}, test))),
       { nodeTimeoutMs: 200 },
     )
-    await waitUntil('the connections', () => addresses.every(({ proxy }) => proxy.counts.accepted === 1))
-    for (const { proxy } of addresses) proxy.hang()
-    for (const message of await Promise.all([1, 2].map(() => captureErrorMessage(() => store.inspect('key')))))
-      test.expect(message).toMatch(/redisConnection/)
+    await waitUntil('the connections', () => endpoints.every(({ proxy }) => proxy.counts.accepted === 1))
+
+    for (const { proxy } of endpoints) proxy.hang()
+    const messages = await Promise.all([1, 2].map(() => captureErrorMessage(() => store.inspect('key'))))
+
+    for (const message of messages) test.expect(message).toMatch(/redisConnection/)
   })
 
   it.for(['ioredis 6', 'node-redis 6'])(
-    'with a default client of %s, the connection that waits for replicas is replaced after both events',
-    async (name, test) => {
-      const address = await startAddress(test)
-      const { client, close } = await getClientKind(name).standalone(address.proxy.port)
+    'on %s, the connection for WAIT is replaced after a failover, and when it is half-open',
+    async (clientName, test) => {
+      const endpoint = await startAddress(test)
+      const { client, close } = await getClientKind(clientName).standalone(endpoint.proxy.port)
       const store = redisStore(client as RedisClient, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      // Acquires use only that connection.
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
-      await expectRecovery([address], () => leases.tryAcquire(uniqueName()))
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
+
+      // The test only acquires, because acquires use only the connection for WAIT.
+      await expectRecovery([endpoint], () => leases.tryAcquire(uniqueName()))
     },
   )
 
   it.for<[string, (url: string, test: TestContext) => Promise<RedisClient>]>([
-    ['ioredis', async (url, test) => connect(url, {}, test)],
-    ['ioredis without a handshake', async (url, test) => connect(url, { ...NO_HANDSHAKE, protocol: 2 }, test)],
+    ['ioredis', async (url, test) => connectIoredis(url, {}, test)],
+    ['ioredis without a handshake', async (url, test) => connectIoredis(url, { ...NO_HANDSHAKE, protocol: 2 }, test)],
     ['node-redis', (url, test) => connectNodeRedis({ url }, test)],
     [
       'node-redis without a handshake',
       (url, test) => connectNodeRedis({ url, disableClientInfo: true, RESP: 2 }, test),
     ],
-  ])('on %s, a slow connection for replicas is not replaced by one that never responds', async ([, open], test) => {
+  ])('on %s, a slow connection for WAIT is not replaced by one that never responds', async ([, connect], test) => {
     const { primary } = await startAddress(test)
-    const [slow, dead] = await Promise.all([startProxy(primary, test), startProxy(primary, test)])
-    const target = { port: primary.port }
-    const client = await open(`redis://127.0.0.1:${(await startProxy(target, test)).port}`, test)
+    const [slowProxy, deadProxy] = await Promise.all([startProxy(primary, test), startProxy(primary, test)])
+    // The client connects through a third proxy. Changing `route.port` decides where its next connection leads.
+    const route = { port: primary.port }
+    const client = await connect(`redis://127.0.0.1:${(await startProxy(route, test)).port}`, test)
     const store = redisStore(client, { replicas: 1 })
     test.onTestFinished(() => store.close())
-    const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
+    const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
     await store.inspect('connected')
 
-    for (const proxy of [slow, dead]) proxy.hang()
-    target.port = slow.port
+    // An acquire opens the connection for WAIT, which hangs in the slow proxy.
+    for (const proxy of [slowProxy, deadProxy]) proxy.hang()
+    route.port = slowProxy.port
     store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 }).catch(noop)
-    await waitUntil('the first connection', () => slow.counts.accepted === 1)
-    target.port = dead.port
-    await waitUntil('the second connection', () => dead.counts.accepted === 1, RECOVERY_TIMEOUT_MS)
-    slow.heal()
+    await waitUntil('the first connection', () => slowProxy.counts.accepted === 1)
+
+    // The store opens a replacement, which hangs in the dead proxy.
+    route.port = deadProxy.port
+    await waitUntil('the second connection', () => deadProxy.counts.accepted === 1, RECOVERY_TIMEOUT_MS)
+
+    // Only the first connection recovers, so an acquire can succeed only if the store has kept it.
+    slowProxy.heal()
     await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'on the first connection')
+
     await store.close()
-    dead.heal()
-    await waitUntil('both connections are closed', () => slow.counts.open + dead.counts.open === 0)
+    deadProxy.heal()
+    await waitUntil('both connections are closed', () => slowProxy.counts.open + deadProxy.counts.open === 0)
   })
 
   it.for(['ioredis 6', 'node-redis 6'])(
-    'on %s, a user who may not PING gets a new connection for replicas',
-    async (name, test) => {
-      const address = await startAddress(test)
-      await redisCli(address.primary.port, 'acl', 'setuser', 'app', 'on', '>secret', '~*', '&*', '+@all', '-ping')
-      const { client, close } = await getClientKind(name).standalone(address.proxy.port, {
+    'on %s, a half-open connection for WAIT is replaced even if the ACL forbids PING',
+    async (clientName, test) => {
+      const endpoint = await startAddress(test)
+      await redisCli(endpoint.primary.port, 'acl', 'setuser', 'app', 'on', '>secret', '~*', '&*', '+@all', '-ping')
+      const { client, close } = await getClientKind(clientName).standalone(endpoint.proxy.port, {
         username: 'app',
         password: 'secret',
       })
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
       await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'at first')
-      address.silence()
-      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'after the silence')
+
+      endpoint.silence()
+
+      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'after the connection became half-open')
     },
   )
 
   it.for(['ioredis 6', 'node-redis 6'])(
-    'with Sentinel and %s, a silent connection for replicas is replaced',
-    async (name, test) => {
-      const address = await startAddress(test)
-      const { host, port } = address.proxy
-      const sentinel = await RedisServer.startSentinel(`sentinel monitor holdfast ${host} ${port} 2`) // alone, it never fails over
+    'with Sentinel and %s, a half-open connection for WAIT is replaced',
+    async (clientName, test) => {
+      const endpoint = await startAddress(test)
+      const { host, port } = endpoint.proxy
+      // A single Sentinel cannot reach its quorum of 2, so it never starts a failover.
+      const sentinel = await RedisServer.startSentinel(`sentinel monitor holdfast ${host} ${port} 2`)
       test.onTestFinished(() => sentinel.stop())
-      const group = { name: 'holdfast', sentinelPorts: [sentinel.port] } as RedisReplication
-      const { client, close } = await getClientKind(name).sentinel(group)
+      const replication = { name: 'holdfast', sentinelPorts: [sentinel.port] } as RedisReplication
+      const { client, close } = await getClientKind(clientName).sentinel(replication)
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: noop })
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
       await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'at first')
-      address.silence()
-      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'after the silence')
+
+      endpoint.silence()
+
+      await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'after the connection became half-open')
     },
   )
 
-  it('a wait for replicas may take longer than the socketTimeout of the client', async (test) => {
-    const address = await startAddress(test)
-    const client = connect(address.url, { socketTimeout: 1_000 }, test)
+  it("the client's socketTimeout does not interrupt a longer wait for replicas", async (test) => {
+    const endpoint = await startAddress(test)
+    const client = connectIoredis(endpoint.url, { socketTimeout: 1_000 }, test)
+    // The primary has only one replica, so WAIT blocks for the whole of replicasTimeoutMs.
     const store = redisStore(client, { replicas: 2, replicasTimeoutMs: 2_000 })
     test.onTestFinished(() => store.close())
+
     const acquire = () => store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 })
+
     test.expect(await captureErrorMessage(acquire)).toMatch(/2 replicas had to confirm it within 2000 ms \(\d did\)/)
   })
 })

@@ -1,4 +1,5 @@
-// What the tests of failovers and hung connections share. They run concurrently, so each passes its context.
+// Helpers for the tests of failovers and half-open connections. These tests run concurrently, so each passes its own
+// context, on which the helpers register their cleanup.
 import type { TestContext } from 'vitest'
 import { messageOf } from '../../../../src/core/causes.js'
 import { createLeases } from '../../../../src/index.js'
@@ -29,6 +30,7 @@ export async function stopAfterTest<Servers extends { stop(): Promise<void> }>(
   return servers
 }
 
+/** Starts a primary and its replica behind one address. */
 export const startAddress = (test: TestContext, starting = RedisPrimaryEndpoint.start()) =>
   stopAfterTest(starting, test)
 
@@ -46,7 +48,7 @@ export function openConnection(create: () => RedisClient, { onTestFinished }: Te
   return connection
 }
 
-/** Returns a function that takes a new lock. */
+/** Returns a function that acquires and releases a new lock, to check whether the store works. */
 export function createLockProbe(store: LeaseStore, test: TestContext, callTimeoutMs = 1_000): () => Promise<unknown> {
   const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS, onEvent: noop })
   test.onTestFinished(() => leases.close().catch(noop))
@@ -64,9 +66,10 @@ export function createLeasesWithoutPolling(client: RedisClient | RedisConnection
   return createLeases({ store, clock: new VirtualClock(), ttlMs: HOUR_MS })
 }
 
-export const waitForSuccess = (work: () => Promise<unknown>, when: string) =>
+/** Retries `work` until it resolves to anything but false. `phase` completes the error message after a timeout. */
+export const waitForSuccess = (work: () => Promise<unknown>, phase: string) =>
   waitUntil(
-    `work succeeds ${when}`,
+    `work succeeds ${phase}`,
     () =>
       work().then(
         (result) => result !== false,
@@ -75,16 +78,18 @@ export const waitForSuccess = (work: () => Promise<unknown>, when: string) =>
     RECOVERY_TIMEOUT_MS,
   )
 
+/** Expects `work` to succeed at first, after a failover, and after the open connections have become half-open. */
 export async function expectRecovery(
-  addresses: readonly RedisPrimaryEndpoint[],
+  endpoints: readonly RedisPrimaryEndpoint[],
   work: () => Promise<unknown>,
 ): Promise<void> {
-  const works = (when: string) => waitForSuccess(work, when)
-  await works('at first')
-  await Promise.all(addresses.map((address) => address.failOver()))
-  await works('after the failover')
-  for (const address of addresses) address.silence()
-  await works('after the silence')
+  await waitForSuccess(work, 'at first')
+
+  await Promise.all(endpoints.map((endpoint) => endpoint.failOver()))
+  await waitForSuccess(work, 'after the failover')
+
+  for (const endpoint of endpoints) endpoint.silence()
+  await waitForSuccess(work, 'after the connections became half-open')
 }
 
 export const captureErrorMessage = (work: () => Promise<unknown>) => work().then(() => 'no error', messageOf)

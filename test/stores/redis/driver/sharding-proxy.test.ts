@@ -1,5 +1,5 @@
-// Two servers behind a proxy that sends each script to the server of its first key, and that rejects INFO. With a hash
-// tag in the prefix, a batch has keys of one server only.
+// Locks and idempotency records behind a sharding proxy, which sends each script to the server of its first key. A hash
+// tag in the prefix keeps all keys on one server, so that a later call finds what a batch has written.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
@@ -14,17 +14,21 @@ beforeAll(async () => {
 })
 afterAll(() => Promise.all(servers.map((server) => server.stop())))
 
-function sharding(): RedisClient {
+/** A client that behaves like such a proxy in front of the two servers. It also rejects INFO. */
+function connectThroughShardingProxy(): RedisClient {
   const shards = servers.map(({ port }) => new Redis(port, '127.0.0.1'))
   onTestFinished(() => {
     for (const shard of shards) shard.disconnect()
   })
+
   return {
     status: 'ready',
     options: {},
-    duplicate: sharding,
+    duplicate: connectThroughShardingProxy,
     async call(name, ...args) {
       if (name === 'info') throw new Error("ERR unknown command 'info'")
+
+      // In EVAL and EVALSHA, the first key follows the script and the number of keys.
       const key = args[name.startsWith('eval') ? 2 : 0] ?? ''
       return (shards[hashSlot(key) % shards.length] as Redis).call(name, ...args)
     },
@@ -33,17 +37,21 @@ function sharding(): RedisClient {
 
 const keys = Array.from({ length: 20 }, (_, i) => `order:${i}`)
 
-it('behind a sharding proxy, locks with a hash tag that were granted in a batch refuse a second holder', async () => {
-  const store = redisStore(sharding(), { prefix: '{locks}:' })
-  const first = await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
-  expect(first.map(({ is }) => is)).toEqual(keys.map(() => 'granted'))
+it('behind a sharding proxy, locks with a hash tag that were granted in a batch exclude a second holder', async () => {
+  const store = redisStore(connectThroughShardingProxy(), { prefix: '{locks}:' })
+
+  const results = await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
+
+  expect(results.map(({ is }) => is)).toEqual(keys.map(() => 'granted'))
   for (const key of keys) expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
 })
 
 it('behind a sharding proxy, records with a hash tag that were begun in a batch do not run again', async () => {
-  const records = redisRecords(sharding(), { prefix: '{records}:' })
-  const first = await Promise.all(keys.map((key) => records.begin(makeBeginRequest({ key, claim: 'a' }))))
-  expect(first.map(({ is }) => is)).toEqual(keys.map(() => 'run'))
+  const records = redisRecords(connectThroughShardingProxy(), { prefix: '{records}:' })
+
+  const results = await Promise.all(keys.map((key) => records.begin(makeBeginRequest({ key, claim: 'a' }))))
+
+  expect(results.map(({ is }) => is)).toEqual(keys.map(() => 'run'))
   for (const key of keys)
     expect(await records.begin(makeBeginRequest({ key, claim: 'b' }))).toMatchObject({ is: 'running' })
 })

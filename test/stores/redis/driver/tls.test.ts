@@ -1,5 +1,5 @@
-// Leases over TLS, through Sentinel and in a Cluster. The connection for wake-ups is a duplicate of the client, and
-// needs TLS too.
+// Leases work over TLS, through Sentinel and in a Cluster. The connection for wake-ups is a duplicate of the client,
+// and needs TLS too.
 import { Cluster, Redis } from 'ioredis'
 import { Cluster as Cluster5, Redis as Redis5 } from 'ioredis5'
 import { createCluster, createSentinel } from 'redis'
@@ -15,24 +15,25 @@ import type { ConnectedClient } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeGrant, uniqueName, waitInQueue } from '../harness.js'
 
 const host = '127.0.0.1'
+
 let authority: RedisCertificateAuthority
 beforeAll(async () => {
   authority = await RedisCertificateAuthority.create()
 })
 afterAll(() => authority?.remove())
 
-const quiet = <Client extends { on(event: 'error', listener: () => void): unknown }>(client: Client): Client => {
+const ignoreErrors = <Client extends { on(event: 'error', listener: () => void): unknown }>(client: Client): Client => {
   client.on('error', () => {})
   return client
 }
 
 type Connect = (ports: readonly number[], tls: { ca: Buffer }) => Promise<ConnectedClient>
 
-const ioredisCluster =
-  (Kind: typeof Cluster): Connect =>
+const ioredisClusterConnector =
+  (ClusterClient: typeof Cluster): Connect =>
   async (ports, tls) => {
-    const client = quiet(
-      new Kind(
+    const client = ignoreErrors(
+      new ClusterClient(
         ports.map((port) => ({ host, port })),
         { redisOptions: { tls }, dnsLookup: (address, callback) => callback(null, address) },
       ),
@@ -40,26 +41,26 @@ const ioredisCluster =
     return { client, close: () => client.disconnect() }
   }
 
-const ioredisSentinel =
-  (Kind: typeof Redis): Connect =>
+const ioredisSentinelConnector =
+  (Client: typeof Redis): Connect =>
   async (ports, tls) => {
     const sentinels = ports.map((port) => ({ host, port }))
-    const client = quiet(
-      new Kind({ name: 'holdfast', sentinels, enableTLSForSentinelMode: true, tls, sentinelTLS: tls }),
+    const client = ignoreErrors(
+      new Client({ name: 'holdfast', sentinels, enableTLSForSentinelMode: true, tls, sentinelTLS: tls }),
     )
     return { client, close: () => client.disconnect() }
   }
 
-const nodeRedisCluster: Connect = async (ports, tls) => {
+const connectNodeRedisCluster: Connect = async (ports, tls) => {
   const rootNodes = ports.map((port) => ({ socket: { host, port, tls: true as const, ...tls } }))
-  const client = quiet(createCluster({ rootNodes, defaults: { socket: { tls: true, ...tls } } }))
+  const client = ignoreErrors(createCluster({ rootNodes, defaults: { socket: { tls: true, ...tls } } }))
   await client.connect()
   return { client: client as RedisClient, close: () => client.destroy() }
 }
 
-const nodeRedisSentinel: Connect = async (ports, tls) => {
+const connectNodeRedisSentinel: Connect = async (ports, tls) => {
   const options = { socket: { tls: true as const, ...tls } }
-  const client = quiet(
+  const client = ignoreErrors(
     createSentinel({
       name: 'holdfast',
       sentinelRootNodes: ports.map((port) => ({ host, port })),
@@ -75,44 +76,44 @@ describe.each([
   [
     'through Sentinel',
     () => startTlsSentinels(authority),
-    ioredisSentinel(Redis),
-    ioredisSentinel(Redis5 as unknown as typeof Redis),
-    nodeRedisSentinel,
+    ioredisSentinelConnector(Redis),
+    ioredisSentinelConnector(Redis5 as unknown as typeof Redis),
+    connectNodeRedisSentinel,
   ],
   [
     'in a Cluster',
     () => startTlsCluster(authority),
-    ioredisCluster(Cluster),
-    ioredisCluster(Cluster5 as unknown as typeof Cluster),
-    nodeRedisCluster,
+    ioredisClusterConnector(Cluster),
+    ioredisClusterConnector(Cluster5 as unknown as typeof Cluster),
+    connectNodeRedisCluster,
   ],
-] as const)('%s', (_, start, ioredis, ioredis5, nodeRedis) => {
+] as const)('%s', (_, startServers, connectIoredis6, connectIoredis5, connectNodeRedis) => {
   let servers: TlsServers
   beforeAll(async () => {
-    servers = await start()
+    servers = await startServers()
   })
   afterAll(() => servers?.stop())
 
   it.each([
-    ['ioredis 6', ioredis],
-    ['ioredis 5', ioredis5],
-    ['node-redis 6', nodeRedis],
-  ] as const)(
-    'over TLS a lease is renewed, and its release wakes the next in the queue: %s',
-    async (_name, connect) => {
-      const { client, close } = await connect(servers.ports, authority.tls)
-      const store = redisStore(client)
-      for (const key of Array.from({ length: 6 }, () => uniqueName())) {
-        // six keys: on each shard of a Cluster some
-        await acquireOrThrow(store, key, 'a')
-        expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-        const waiter = await waitInQueue(client, key, 'b')
-        await store.release(makeGrant(key, 'a'))
-        await waiter.token
-        await waiter.close()
-      }
-      await store.close()
-      await close()
-    },
-  )
+    ['ioredis 6', connectIoredis6],
+    ['ioredis 5', connectIoredis5],
+    ['node-redis 6', connectNodeRedis],
+  ] as const)('over TLS, a lease is renewed, and its release wakes the next waiter: %s', async (_name, connect) => {
+    const { client, close } = await connect(servers.ports, authority.tls)
+    const store = redisStore(client)
+
+    // Six keys, so that each shard of a Cluster gets some.
+    for (const key of Array.from({ length: 6 }, () => uniqueName())) {
+      await acquireOrThrow(store, key, 'a')
+      expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+
+      const waiter = await waitInQueue(client, key, 'b')
+      await store.release(makeGrant(key, 'a'))
+      await waiter.token // the waiter never polls, so the test times out if the wake-up is lost
+      await waiter.close()
+    }
+
+    await store.close()
+    await close()
+  })
 })

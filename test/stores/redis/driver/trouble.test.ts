@@ -1,5 +1,5 @@
-// Clients that cannot be used at the moment, users that lack a right, permanent errors, and how often clients ask a
-// server that cannot serve.
+// How the Redis store fails: the advice for a client that is in the wrong state, permanent errors, missing ACL
+// privileges, and the load that waiting callers put on a server that is unable to serve them.
 import { Redis } from 'ioredis'
 import { createClient, createCluster, createSentinel } from 'redis'
 import { describe, expect, it } from 'vitest'
@@ -12,7 +12,7 @@ import { VirtualClock } from '../../../../src/testing/clock.js'
 import { freePort } from '../../../servers/ports.js'
 import { isRedis6, RedisServer, redisCli } from '../../../servers/redis.js'
 import { realSleep, waitUntil } from '../../../servers/waiting.js'
-import { clientKinds, getClientKind } from '../clients.js'
+import { type ClientKind, clientKinds, getClientKind } from '../clients.js'
 import {
   acquireOrThrow,
   makeAcquireRequest,
@@ -22,164 +22,203 @@ import {
   uniqueName,
 } from '../harness.js'
 
-const bench = RedisFixture.forSuite()
-const on = (...command: string[]) => redisCli(bench.port, ...command)
 const host = '127.0.0.1'
-const none = (message: RegExp) => ({ outcome: 'none', message: expect.stringMatching(message) })
-const quiet = <Client extends { on(event: 'error', listener: () => void): unknown }>(client: Client): Client => {
+const CLOSED_PORT = 1
+
+const fixture = RedisFixture.forSuite()
+const runCommand = (...command: string[]) => redisCli(fixture.port, ...command)
+
+/** Matches a StoreError which says that nothing was applied. */
+const notAppliedError = (message: RegExp) => ({ outcome: 'none', message: expect.stringMatching(message) })
+
+const ignoreErrors = <Client extends { on(event: 'error', listener: () => void): unknown }>(client: Client): Client => {
   client.on('error', () => {})
   return client
 }
 
-describe('a client that cannot be used at the moment', () => {
-  it('a client that is not ready and has no offline queue: ioredis', async () => {
-    const client = quiet(new Redis({ port: bench.port, enableOfflineQueue: false }))
+describe('a client in the wrong state', () => {
+  it('without an offline queue, ioredis fails an acquire until it is ready, and the error advises waiting', async () => {
+    const client = ignoreErrors(new Redis({ port: fixture.port, enableOfflineQueue: false }))
+
     await expect(redisStore(client).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(
-      none(/wait until it is ready/),
+      notAppliedError(/wait until it is ready/),
     )
+
     await waitUntil('the connection', () => client.status === 'ready')
     await acquireOrThrow(redisStore(client), uniqueName(), 'a')
     client.disconnect()
   })
 
-  it('a client that is not ready and has no offline queue: node-redis', async () => {
-    const client = quiet(createClient({ socket: { host, port: 1 }, disableOfflineQueue: true }))
+  it('without an offline queue, a connecting node-redis fails an acquire with "not connected"', async () => {
+    const client = ignoreErrors(createClient({ socket: { host, port: CLOSED_PORT }, disableOfflineQueue: true }))
     const connecting = client.connect().catch(() => {})
+
     await expect(redisStore(client).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(
-      none(/client is not connected/),
+      notAppliedError(/client is not connected/),
     )
+
     client.destroy()
     await connecting
   })
 
   it.each([
-    ['client', () => createClient({ socket: { host, port: 1 } }) as RedisClient],
-    ['cluster', () => createCluster({ rootNodes: [{ socket: { host, port: 1 } }] }) as RedisClient],
+    ['client', () => createClient({ socket: { host, port: CLOSED_PORT } }) as RedisClient],
+    ['cluster', () => createCluster({ rootNodes: [{ socket: { host, port: CLOSED_PORT } }] }) as RedisClient],
     [
       'sentinel',
-      () => createSentinel({ name: 'holdfast', sentinelRootNodes: [{ host, port: 1 }] }) as unknown as RedisClient,
+      () =>
+        createSentinel({
+          name: 'holdfast',
+          sentinelRootNodes: [{ host, port: CLOSED_PORT }],
+        }) as unknown as RedisClient,
     ],
-  ])('a client that was never connected: the %s of node-redis', async (_, make) => {
-    const store = redisStore(make())
-    const refused = none(/await client\.connect\(\)/)
-    await expect(store.acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(refused)
-    await expect(store.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).rejects.toMatchObject(refused)
-    await expect(store.list()[Symbol.asyncIterator]().next()).rejects.toMatchObject(refused)
-    const ending = new AbortController()
-    const waiting = store.watch?.('a', { claim: 'a', signal: ending.signal })[Symbol.asyncIterator]().next()
-    ending.abort()
-    expect(await waiting).toMatchObject({ done: true })
-    await store.close()
-  })
+  ])(
+    'if a node-redis %s was never connected, errors advise connect(), and a watch can be aborted',
+    async (_, create) => {
+      const store = redisStore(create())
 
-  it('a client with too many commands in its queue: node-redis', async () => {
-    const client = quiet(createClient({ socket: { host, port: bench.port }, commandsQueueMaxLength: 8 }))
+      const expectedError = notAppliedError(/await client\.connect\(\)/)
+      await expect(store.acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(expectedError)
+      await expect(store.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).rejects.toMatchObject(expectedError)
+      await expect(store.list()[Symbol.asyncIterator]().next()).rejects.toMatchObject(expectedError)
+
+      const controller = new AbortController()
+      const nextWakeUp = store.watch?.('a', { claim: 'a', signal: controller.signal })[Symbol.asyncIterator]().next()
+      controller.abort()
+      expect(await nextWakeUp).toMatchObject({ done: true })
+
+      await store.close()
+    },
+  )
+
+  it('if the command queue of node-redis is full, errors advise raising commandsQueueMaxLength', async () => {
+    const client = ignoreErrors(createClient({ socket: { host, port: fixture.port }, commandsQueueMaxLength: 8 }))
     await client.connect()
     const store = redisStore(client)
     await acquireOrThrow(store, uniqueName(), 'a')
-    const answers = await Promise.allSettled(
+
+    const results = await Promise.allSettled(
       Array.from({ length: 30 }, () => store.acquire(makeAcquireRequest(uniqueName(), uniqueName('claim')))),
     )
-    const refused = answers.filter(({ status }) => status === 'rejected')
-    expect(refused.length).toBeGreaterThan(0)
-    for (const { reason } of refused as PromiseRejectedResult[]) {
-      expect(reason).toMatchObject(none(/raise commandsQueueMaxLength/))
+
+    const rejections = results.filter(({ status }) => status === 'rejected')
+    expect(rejections.length).toBeGreaterThan(0)
+    for (const { reason } of rejections as PromiseRejectedResult[]) {
+      expect(reason).toMatchObject(notAppliedError(/raise commandsQueueMaxLength/))
     }
     client.destroy()
   })
 
-  it('a client in monitor mode: ioredis', async () => {
-    const client = quiet(new Redis({ port: bench.port }))
-    await client.ping() // its first commands, seen by the monitor before ioredis takes it for one, would confuse ioredis
-    const monitor = quiet(await client.monitor())
+  it('if ioredis is in monitor mode, an acquire fails and advises client.duplicate()', async () => {
+    const client = ignoreErrors(new Redis({ port: fixture.port }))
+    // Finishes the handshake, which would confuse ioredis if MONITOR reported it before ioredis is in monitor mode.
+    await client.ping()
+    const monitor = ignoreErrors(await client.monitor())
+
     await expect(redisStore(monitor).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(
-      none(/client\.duplicate\(\)/),
+      notAppliedError(/client\.duplicate\(\)/),
     )
+
     monitor.disconnect()
     client.disconnect()
   })
 
-  it('a client in subscriber mode, with RESP2: node-redis', async () => {
-    const client = quiet(createClient({ RESP: 2, socket: { host, port: bench.port } }))
+  it('if node-redis is in subscriber mode with RESP2, an acquire fails and advises client.duplicate()', async () => {
+    const client = ignoreErrors(createClient({ RESP: 2, socket: { host, port: fixture.port } }))
     await client.connect()
     const store = redisStore(client as unknown as RedisClient)
     await acquireOrThrow(store, uniqueName(), 'a')
+
     await client.subscribe('something', () => {})
+
     await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(
-      none(/client\.duplicate\(\)/),
+      notAppliedError(/client\.duplicate\(\)/),
     )
     client.destroy()
   })
 
-  it('a client in the middle of a MULTI', async () => {
-    const client = quiet(new Redis({ port: bench.port }))
+  it('inside an open MULTI, operations fail with an unknown outcome and advise client.duplicate()', async () => {
+    const client = ignoreErrors(new Redis({ port: fixture.port }))
     const store = redisStore(client)
     await acquireOrThrow(store, uniqueName(), 'a')
+
     await client.multi({ pipeline: false })
-    const refused = { outcome: 'unknown', message: expect.stringMatching(/MULTI.*client\.duplicate\(\)/) }
-    await expect(store.acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(refused)
-    await expect(store.release(makeGrant('a', 'a'))).rejects.toMatchObject(refused)
-    await expect(store.withdraw('a', 'a')).rejects.toMatchObject(refused)
-    await expect(store.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).rejects.toMatchObject(refused)
-    await expect(store.inspect('a')).rejects.toMatchObject(refused)
+
+    // The outcome is unknown, because Redis queues each command, and a later EXEC would run it.
+    const expectedError = { outcome: 'unknown', message: expect.stringMatching(/MULTI.*client\.duplicate\(\)/) }
+    await expect(store.acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(expectedError)
+    await expect(store.release(makeGrant('a', 'a'))).rejects.toMatchObject(expectedError)
+    await expect(store.withdraw('a', 'a')).rejects.toMatchObject(expectedError)
+    await expect(store.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).rejects.toMatchObject(expectedError)
+    await expect(store.inspect('a')).rejects.toMatchObject(expectedError)
     client.disconnect()
   })
 })
 
-describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
-  const endless = { waitMs: Number.POSITIVE_INFINITY }
+describe('permanent errors', () => {
+  /** An acquire with these options keeps retrying after any error that is not permanent. */
+  const waitForever = { waitMs: Number.POSITIVE_INFINITY }
 
-  it.each(clientKinds)('a missing right ends a wait at once: $name', async (kind) => {
-    const user = uniqueName('user')
-    await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', '-evalsha')
-    const { client, close } = await kind.standalone(bench.port, { username: user, password: 'pw' })
+  it.each(clientKinds)('a missing privilege ends an unlimited wait with a permanent error: $name', async (kind) => {
+    const username = uniqueName('user')
+    await runCommand('acl', 'setuser', username, 'reset', 'on', '>pw', '~*', '&*', '+@all', '-evalsha')
+    const { client, close } = await kind.standalone(fixture.port, { username, password: 'pw' })
     const leases = createLeases({ store: redisStore(client) })
-    const refused = { permanent: true, message: expect.stringContaining('the user is missing privileges') }
-    await expect(leases.acquire(uniqueName(), endless)).rejects.toMatchObject(refused)
+
+    const expectedError = { permanent: true, message: expect.stringContaining('the user is missing privileges') }
+    await expect(leases.acquire(uniqueName(), waitForever)).rejects.toMatchObject(expectedError)
+
     await leases.close()
     await close()
   })
 
-  it('a missing right for one key of a batch does not end the wait for another key', async () => {
-    const user = uniqueName('user')
-    await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~holdfast:mine*', '&*', '+@all')
-    const { client, close } = await getClientKind('ioredis 6').standalone(bench.port, {
-      username: user,
-      password: 'pw',
-    })
+  it('if the ACL forbids one key of a batch, the acquire of another key in it still succeeds', async () => {
+    const username = uniqueName('user')
+    await runCommand('acl', 'setuser', username, 'reset', 'on', '>pw', '~holdfast:mine*', '&*', '+@all')
+    const { client, close } = await getClientKind('ioredis 6').standalone(fixture.port, { username, password: 'pw' })
     const leases = createLeases({ store: redisStore(client), prefix: '' })
-    const [theirs, mine] = [leases.acquire('theirs', endless), leases.acquire('mine', endless)]
-    await expect(theirs).rejects.toMatchObject({ permanent: true })
-    await (await mine).release()
+
+    const forbiddenAcquire = leases.acquire('theirs', waitForever)
+    const allowedAcquire = leases.acquire('mine', waitForever)
+
+    await expect(forbiddenAcquire).rejects.toMatchObject({ permanent: true })
+    await (await allowedAcquire).release()
+
     await leases.close()
     await close()
   })
 
-  it('a client that has not authenticated stops waiting at once', async () => {
-    const user = uniqueName('user')
-    await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all')
-    const client = quiet(new Redis({ port: bench.port, username: user, password: 'pw' }))
+  it('on a connection that is not authenticated, an unlimited wait ends with a permanent error', async () => {
+    const username = uniqueName('user')
+    await runCommand('acl', 'setuser', username, 'reset', 'on', '>pw', '~*', '&*', '+@all')
+    const client = ignoreErrors(new Redis({ port: fixture.port, username, password: 'pw' }))
     await client.ping()
-    await on('acl', 'setuser', 'default', 'off')
+
+    // RESET returns the connection to the default user. That user is disabled, so the connection is unauthenticated.
+    await runCommand('acl', 'setuser', 'default', 'off')
     try {
       await client.call('reset')
       const leases = createLeases({ store: redisStore(client) })
-      const refused = { permanent: true, message: expect.stringContaining('the client has not authenticated') }
-      await expect(leases.acquire(uniqueName(), endless)).rejects.toMatchObject(refused)
+
+      const expectedError = { permanent: true, message: expect.stringContaining('the client has not authenticated') }
+      await expect(leases.acquire(uniqueName(), waitForever)).rejects.toMatchObject(expectedError)
+
       await leases.close()
     } finally {
       client.disconnect()
-      const admin = quiet(new Redis({ port: bench.port, username: user, password: 'pw' }))
+      const admin = ignoreErrors(new Redis({ port: fixture.port, username, password: 'pw' }))
       await admin.acl('SETUSER', 'default', 'on')
       admin.disconnect()
     }
   })
 
-  it('a value that Holdfast did not write ends a wait at once', async () => {
+  it('a value that Holdfast did not write ends an unlimited wait with a permanent error', async () => {
     const key = uniqueName()
-    await on('set', `holdfast:${key}`, 'another program')
-    const leases = createLeases({ store: await bench.createStore() })
-    await expect(leases.acquire(key, endless)).rejects.toMatchObject({ permanent: true, outcome: 'none' })
+    await runCommand('set', `holdfast:${key}`, 'another program')
+    const leases = createLeases({ store: await fixture.createStore() })
+
+    await expect(leases.acquire(key, waitForever)).rejects.toMatchObject({ permanent: true, outcome: 'none' })
+
     await leases.close()
   })
 
@@ -190,145 +229,197 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
     ['OOM command not allowed when used memory > maxmemory.', false],
     ['MOVED 3999 127.0.0.1:6381', false],
     ['Connection is closed.', false],
-  ])('is the error permanent? %s', (said, permanent) => {
-    expect(toStoreError(new Error(said), 'an acquire')).toMatchObject({ permanent })
+  ])('the error "%s" becomes a StoreError with permanent: %s', (message, permanent) => {
+    expect(toStoreError(new Error(message), 'an acquire')).toMatchObject({ permanent })
   })
 })
 
-describe('a user that lacks a right', () => {
-  const noRight = none(/the ACL needs \+evalsha/)
-  const withoutRight = async (kind: (typeof clientKinds)[number], ...rules: string[]) => {
-    const user = uniqueName('user')
-    await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', ...rules)
-    const store = redisStore(
-      bench.closeAfterSuite(await kind.standalone(bench.port, { username: user, password: 'pw' })).client,
-    )
-    return bench.closeAfterSuite(store)
+describe('a user with missing privileges', () => {
+  const aclError = notAppliedError(/the ACL needs \+evalsha/)
+
+  /** Connects as a new user, who has all privileges except those that the ACL `rules` remove. */
+  const createRestrictedStore = async (kind: ClientKind, ...rules: string[]) => {
+    const username = uniqueName('user')
+    await runCommand('acl', 'setuser', username, 'reset', 'on', '>pw', '~*', '&*', '+@all', ...rules)
+    const { client } = fixture.closeAfterSuite(await kind.standalone(fixture.port, { username, password: 'pw' }))
+    return fixture.closeAfterSuite(redisStore(client))
   }
 
   it.each(clientKinds)(
-    'without the right to EVALSHA, TIME, a key, PUBLISH, SUBSCRIBE or a channel, the error names what the ACL needs: $name',
+    'if the ACL forbids a required command, key or channel, the error lists the privileges to grant: $name',
     async (kind) => {
-      const inScript = await makeScriptAclErrorMatcher()
+      const scriptAclError = await makeScriptAclErrorMatcher()
+
+      // An acquire needs EVALSHA, the commands that its script runs, and its key.
       for (const rule of ['-evalsha', '-time', '-get -getrange', '-set']) {
-        const store = await withoutRight(kind, ...rule.split(' '))
+        const store = await createRestrictedStore(kind, ...rule.split(' '))
         await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a')), rule).rejects.toMatchObject(
-          rule === '-evalsha' ? noRight : inScript,
+          rule === '-evalsha' ? aclError : scriptAclError,
         )
       }
-      const elsewhere = await withoutRight(kind, 'resetkeys', '~other:*')
-      await expect(elsewhere.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(noRight)
+      const storeWithOtherKeys = await createRestrictedStore(kind, 'resetkeys', '~other:*')
+      await expect(storeWithOtherKeys.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(aclError)
+
+      // A release has to publish a wake-up if a waiter is queued. If it may not, it changes nothing.
       for (const rules of [['-publish'], ['resetchannels', '&other:*']]) {
         const key = uniqueName()
-        const store = await withoutRight(kind, ...rules)
+        const store = await createRestrictedStore(kind, ...rules)
         await acquireOrThrow(store, key, 'a')
         await store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
-        await expect(store.release(makeGrant(key, 'a')), rules[0]).rejects.toMatchObject(inScript)
-        expect(await store.inspect(key)).toMatchObject({ state: 'held', claim: 'a' }) // nothing was done
+        await expect(store.release(makeGrant(key, 'a')), rules[0]).rejects.toMatchObject(scriptAclError)
+        expect(await store.inspect(key)).toMatchObject({ state: 'held', claim: 'a' })
       }
+
+      // A watch has to subscribe to its channel.
       for (const rules of [['-subscribe'], ['resetchannels', '&other:*']]) {
-        const unsubscribed = await withoutRight(kind, ...rules)
-        const wakeUps = unsubscribed
+        const store = await createRestrictedStore(kind, ...rules)
+        const wakeUps = store
           .watch(uniqueName(), { claim: 'b', signal: new AbortController().signal })
           [Symbol.asyncIterator]()
-        await expect(wakeUps.next(), rules[0]).rejects.toMatchObject(noRight)
+        await expect(wakeUps.next(), rules[0]).rejects.toMatchObject(aclError)
       }
-      for (const rule of ['-info', '-scan']) await acquireOrThrow(await withoutRight(kind, rule), uniqueName(), 'a') // needs neither
-      const withoutScan = await withoutRight(kind, '-scan')
-      await expect(withoutScan.list()[Symbol.asyncIterator]().next()).rejects.toMatchObject(inScript)
+
+      // An acquire needs neither INFO nor SCAN, but a listing needs SCAN.
+      for (const rule of ['-info', '-scan']) {
+        await acquireOrThrow(await createRestrictedStore(kind, rule), uniqueName(), 'a')
+      }
+      const storeWithoutScan = await createRestrictedStore(kind, '-scan')
+      await expect(storeWithoutScan.list()[Symbol.asyncIterator]().next()).rejects.toMatchObject(scriptAclError)
     },
   )
 
-  it.each(clientKinds)('the rights that the error names are enough for every operation: $name', async (kind) => {
-    const refused = await withoutRight(kind, '-evalsha')
-    const { message } = (await refused.acquire(makeAcquireRequest(uniqueName(), 'a')).catch((error) => error)) as Error
-    const rights = /the ACL needs (.*), and/.exec(message)?.[1]?.split(' ') ?? []
-    const unknown = (await isRedis6()) ? ['+spublish', '+ssubscribe', '+sunsubscribe'] : []
-    const store = await withoutRight(kind, '-@all', ...rights.filter((right) => !unknown.includes(right)))
-    const [lone, busy] = [uniqueName(), uniqueName()]
-    for (const key of [lone, busy]) await acquireOrThrow(store, key, 'a')
-    await store.acquire(makeAcquireRequest(busy, 'b', { queue: { pollMs: 60_000 } }))
-    expect(await store.renew([{ key: lone, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
-    for (const key of [lone, busy]) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
-    await store.withdraw(busy, 'b')
-    await acquireOrThrow(store, busy, 'c')
-    expect(await store.revoke(busy, { force: true })).toMatchObject({ claim: 'c' })
-    const listed: string[] = []
-    for await (const { key } of store.list({ free: true })) listed.push(key)
-    expect(listed).toEqual(expect.arrayContaining([lone, busy]))
-    const wakeUps = store.watch(lone, { claim: 'd', signal: new AbortController().signal })[Symbol.asyncIterator]()
+  it.each(clientKinds)('the privileges that an ACL error lists are enough for every operation: $name', async (kind) => {
+    const deniedStore = await createRestrictedStore(kind, '-evalsha')
+    const aclFailure = (await deniedStore
+      .acquire(makeAcquireRequest(uniqueName(), 'a'))
+      .catch((error) => error)) as Error
+    const listedRules = /the ACL needs (.*), and/.exec(aclFailure.message)?.[1]?.split(' ') ?? []
+    // Redis 6 has no sharded Pub/Sub.
+    const unsupportedRules = (await isRedis6()) ? ['+spublish', '+ssubscribe', '+sunsubscribe'] : []
+    const grantedRules = listedRules.filter((rule) => !unsupportedRules.includes(rule))
+    const store = await createRestrictedStore(kind, '-@all', ...grantedRules)
+
+    // A key with a waiter takes another path through the scripts than a key without one.
+    const uncontendedKey = uniqueName()
+    const contendedKey = uniqueName()
+    const keys = [uncontendedKey, contendedKey]
+    for (const key of keys) await acquireOrThrow(store, key, 'a')
+    await store.acquire(makeAcquireRequest(contendedKey, 'b', { queue: { pollMs: 60_000 } }))
+    expect(await store.renew([{ key: uncontendedKey, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
+    for (const key of keys) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
+
+    await store.withdraw(contendedKey, 'b')
+    await acquireOrThrow(store, contendedKey, 'c')
+    expect(await store.revoke(contendedKey, { force: true })).toMatchObject({ claim: 'c' })
+
+    const listedKeys: string[] = []
+    for await (const { key } of store.list({ free: true })) listedKeys.push(key)
+    expect(listedKeys).toEqual(expect.arrayContaining(keys))
+
+    const wakeUps = store
+      .watch(uncontendedKey, { claim: 'd', signal: new AbortController().signal })
+      [Symbol.asyncIterator]()
     expect((await wakeUps.next()).done).toBe(false)
+
     expect(await store.prune({ olderThanMs: 0 })).toBeGreaterThan(0)
   })
 
   it.each(clientKinds)(
-    'without the right to SUBSCRIBE a client emits watch-failed, and acquires by polling: $name',
+    'if the ACL forbids SUBSCRIBE, a waiter emits watch-failed and acquires by polling: $name',
     async (kind) => {
       const events: LeaseEvent[] = []
       const key = uniqueName()
-      const holder = createLeases({ store: await bench.createStore({}, kind), closeStore: false })
-      const unsubscribed = createLeases({
-        store: await withoutRight(kind, '-subscribe'),
+      const holder = createLeases({ store: await fixture.createStore({}, kind), closeStore: false })
+      const waiter = createLeases({
+        store: await createRestrictedStore(kind, '-subscribe'),
         onEvent: (event) => events.push(event),
       })
       const lease = await holder.acquire(key)
-      const waiting = unsubscribed.acquire(key, { waitMs: 20_000 })
-      await waitUntil('the event', () => events.some(({ type }) => type === 'watch-failed'))
-      expect(events.find(({ type }) => type === 'watch-failed')).toMatchObject({ key, cause: noRight })
+
+      const pendingAcquire = waiter.acquire(key, { waitMs: 20_000 })
+      await waitUntil('the watch-failed event', () => events.some(({ type }) => type === 'watch-failed'))
+      expect(events.find(({ type }) => type === 'watch-failed')).toMatchObject({ key, cause: aclError })
+
       await lease.release()
-      await (await waiting).release()
-      await unsubscribed.close()
+      await (await pendingAcquire).release()
+
+      await waiter.close()
       await holder.close()
     },
   )
 })
 
-describe('load on a server that cannot serve', () => {
-  it('waiting clients back off with jitter, so that their requests spread', async () => {
+describe('the load on a server that is unable to serve', () => {
+  it('while the server rejects acquires, callers back off with jitter, so their retries are spread out', async () => {
+    const CLOCK_STEP_MS = 25
     const server = await RedisServer.start()
-    const client = quiet(new Redis({ port: server.port }))
+    const client = ignoreErrors(new Redis({ port: server.port }))
     // On the real clock, a stall of this process would send all overdue requests at the same moment.
     const clock = new VirtualClock()
     const leases = createLeases({ store: redisStore(client, { clock }), clock })
     await (await leases.acquire('warm')).release()
+    // The server becomes a replica, and so rejects every acquire.
     await redisCli(server.port, 'replicaof', host, String(await freePort()))
-    const looking = quiet(new Redis({ port: server.port }))
-    await looking.ping() // its first commands, seen by the monitor before ioredis takes it for one, would confuse ioredis
-    const monitor = quiet(await looking.monitor())
-    const asked = new Map<string, number[]>()
+
+    // MONITOR reports each script call, and the test records its virtual time under each of its keys.
+    const monitorClient = ignoreErrors(new Redis({ port: server.port }))
+    // Finishes the handshake, which would confuse ioredis if MONITOR reported it before ioredis is in monitor mode.
+    await monitorClient.ping()
+    const monitor = ignoreErrors(await monitorClient.monitor())
+    const requestTimesByKey = new Map<string, number[]>()
     let onEcho = () => {}
-    monitor.on('monitor', (_time: string, [command = '', , count = '', ...rest]: string[]) => {
+    monitor.on('monitor', (_time: string, [command = '', , keyCount = '', ...keysAndArgs]: string[]) => {
       if (command.toLowerCase() === 'echo') onEcho()
       if (command.toLowerCase() !== 'evalsha') return
-      for (const key of rest.slice(0, Number(count))) asked.set(key, [...(asked.get(key) ?? []), clock.monoMs()])
+      for (const key of keysAndArgs.slice(0, Number(keyCount))) {
+        requestTimesByKey.set(key, [...(requestTimesByKey.get(key) ?? []), clock.monoMs()])
+      }
     })
-    /** Waits until the earlier commands of the client are answered, and the monitor has reported them. */
+    /** Waits until the client's earlier commands have their responses, and the monitor has reported them. */
     const flush = () => Promise.all([new Promise<void>((resolve) => (onEcho = resolve)), client.echo('flush')])
-    const inStep = exponential({ minMs: 50, maxMs: 2_000, jitter: 0 })
-    const waiting = (name: string, more: object) =>
-      Array.from({ length: 20 }, (_, i) => leases.acquire(`${name}${i}`, { waitMs: 4_000, ...more }).catch(() => {}))
+
+    // Twenty callers retry with the default backoff ("spread"). For comparison, twenty retry without jitter ("naive").
+    const withoutJitter = exponential({ minMs: 50, maxMs: 2_000, jitter: 0 })
+    const startCallers = (group: string, options: object) =>
+      Array.from({ length: 20 }, (_, i) =>
+        leases.acquire(`${group}${i}`, { waitMs: 4_000, ...options }).catch(() => {}),
+      )
     let isWaiting = true
-    void Promise.all([...waiting('spread', {}), ...waiting('naive', { retry: inStep })]).then(() => (isWaiting = false))
-    await waitUntil('the first three commands', () => [...asked.values()].filter((one) => one.length > 2).length === 40)
+    const acquires = [...startCallers('spread', {}), ...startCallers('naive', { retry: withoutJitter })]
+    void Promise.all(acquires).then(() => (isWaiting = false))
+
+    // A caller's first three commands need no clock: its acquire, the command that starts its watch, and another
+    // acquire because that command failed.
+    await waitUntil(
+      'the first three commands of each caller',
+      () => [...requestTimesByKey.values()].filter((times) => times.length > 2).length === 40,
+    )
     while (isWaiting) {
       await flush()
-      await flush() // an answer may have caused another command
-      await clock.advance(25)
+      await flush() // a response may have caused another command
+      await clock.advance(CLOCK_STEP_MS)
     }
     monitor.disconnect()
-    looking.disconnect()
-    const timesOf = (name: string) => [...asked].flatMap(([key, times]) => (key.includes(name) ? [times] : []))
-    expect([timesOf('spread').length, timesOf('naive').length]).toEqual([20, 20])
-    for (const times of timesOf('spread')) {
-      const gaps = times.slice(1).map((time, i) => time - (times[i] ?? 0))
-      expect(gaps.length).toBeLessThan(14)
-      expect(Math.max(...gaps)).toBeGreaterThan(250) // 50, 100, 200, 400, 800, each shortened by up to a half
+    monitorClient.disconnect()
+
+    const requestTimesPerCaller = (group: string) =>
+      [...requestTimesByKey].flatMap(([key, times]) => (key.includes(group) ? [times] : []))
+    expect(requestTimesPerCaller('spread')).toHaveLength(20)
+    expect(requestTimesPerCaller('naive')).toHaveLength(20)
+
+    // Backoff: the delays are 50, 100, 200, 400 and 800 ms, each shortened by up to a half.
+    for (const times of requestTimesPerCaller('spread')) {
+      const gapsMs = times.slice(1).map((time, i) => time - (times[i] ?? 0))
+      expect(gapsMs.length).toBeLessThan(14)
+      expect(Math.max(...gapsMs)).toBeGreaterThan(250)
     }
-    // The first three commands come at once: the acquire, the one of the watch that begins then, and another acquire
-    // since that one failed. The eighth are due within 800 ms.
-    const moments = (name: string) => new Set(timesOf(name).map((times) => Math.floor((times[7] ?? 0) / 25))).size
-    expect(moments('spread')).toBeGreaterThan(7)
-    expect(moments('naive')).toBeLessThan(5)
+
+    // Jitter: the callers' eighth commands are due within 800 ms, and should fall on many clock steps.
+    const countStepsWithEighthCommand = (group: string) =>
+      new Set(requestTimesPerCaller(group).map((times) => Math.floor((times[7] ?? 0) / CLOCK_STEP_MS))).size
+    expect(countStepsWithEighthCommand('spread')).toBeGreaterThan(7)
+    expect(countStepsWithEighthCommand('naive')).toBeLessThan(5)
+
     // A wait that ended with a request in flight is withdrawn. The replica rejects that until `drainMs` has passed.
     await clock.advanceUntil(leases.close())
     client.disconnect()
@@ -336,29 +427,34 @@ describe('load on a server that cannot serve', () => {
   })
 
   it.concurrent.each(clientKinds)(
-    'after an outage 50 waiting clients share one reconnection, and ask once each: $name',
+    'with 100 waiting callers, an outage causes few connection attempts, and limited traffic afterwards: $name',
     async (kind) => {
-      const proxy = await bench.startProxy()
+      const proxy = await fixture.startProxy()
       const { client, close } = await kind.standalone(proxy.port)
       const leases = createLeases({ store: redisStore(client) })
       await (await leases.acquire(uniqueName())).release()
-      const held = await leases.acquire(uniqueName(), { ttlMs: 60_000 })
-      const waiting = Array.from({ length: 50 }, () => leases.acquire(held.key, { waitMs: 30_000 }))
-      const others = Array.from({ length: 50 }, () => uniqueName())
+      const heldLease = await leases.acquire(uniqueName(), { ttlMs: 60_000 })
+      const heldKeyAcquires = Array.from({ length: 50 }, () => leases.acquire(heldLease.key, { waitMs: 30_000 }))
+      const freeKeys = Array.from({ length: 50 }, () => uniqueName())
+
+      // During an outage of two seconds, 50 more callers ask for free keys. All of them share the client's reconnects.
       proxy.refuse()
       proxy.cut()
-      const before = proxy.counts.accepted
-      const asking = others.map((key) => leases.acquire(key, { waitMs: 30_000 }))
+      const connectionsBefore = proxy.counts.accepted
+      const freeKeyAcquires = freeKeys.map((key) => leases.acquire(key, { waitMs: 30_000 }))
       await realSleep(2_000)
-      expect(proxy.counts.accepted - before).toBeLessThan(60)
-      const sentBefore = proxy.counts.bytesToServer
+      expect(proxy.counts.accepted - connectionsBefore).toBeLessThan(60)
+
+      const bytesBefore = proxy.counts.bytesToServer
       proxy.heal()
-      for (const lease of await Promise.all(asking)) expect(lease.held).toBe(true)
-      expect(proxy.counts.bytesToServer - sentBefore).toBeLessThan(50 * 20 * 500)
-      expect(held.held).toBe(true)
-      for (const lease of await Promise.all(asking)) await lease.release()
-      await held.release()
-      for (const one of waiting) await (await one).release()
+      for (const lease of await Promise.all(freeKeyAcquires)) expect(lease.held).toBe(true)
+      // As much as 20 commands of 500 bytes for each of these 50 callers.
+      expect(proxy.counts.bytesToServer - bytesBefore).toBeLessThan(50 * 20 * 500)
+      expect(heldLease.held).toBe(true)
+
+      for (const lease of await Promise.all(freeKeyAcquires)) await lease.release()
+      await heldLease.release()
+      for (const pendingAcquire of heldKeyAcquires) await (await pendingAcquire).release()
       await leases.close()
       await close()
     },

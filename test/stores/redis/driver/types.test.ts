@@ -12,15 +12,15 @@ import type {
   redisStore,
 } from '../../../../src/stores/redis/index.js'
 
-describe('the types of the real clients are assignable', () => {
-  it('clients of ioredis 6 and 5 are assignable', () => {
+describe('the RedisClient type', () => {
+  it('clients of ioredis 6 and 5 are assignable to RedisClient', () => {
     expectTypeOf<ioredis6.Redis>().toExtend<RedisClient>()
     expectTypeOf<ioredis6.Cluster>().toExtend<RedisClient>()
     expectTypeOf<ioredis5.Redis>().toExtend<RedisClient>()
     expectTypeOf<ioredis5.Cluster>().toExtend<RedisClient>()
   })
 
-  it('clients of node-redis 6 and 5 are assignable', () => {
+  it('clients of node-redis 6 and 5 are assignable to RedisClient', () => {
     expectTypeOf<ReturnType<typeof nodeRedis6.createClient>>().toExtend<RedisClient>()
     expectTypeOf<ReturnType<typeof nodeRedis6.createCluster>>().toExtend<RedisClient>()
     expectTypeOf<ReturnType<typeof nodeRedis6.createSentinel>>().toExtend<RedisClient>()
@@ -29,22 +29,24 @@ describe('the types of the real clients are assignable', () => {
     expectTypeOf<ReturnType<typeof nodeRedis5.createSentinel>>().toExtend<RedisClient>()
   })
 
-  it('clients with modules and with another protocol are assignable', () => {
-    const resp2 = (driver: typeof nodeRedis6) => driver.createClient({ RESP: 2 })
-    const resp3 = (driver: typeof nodeRedis5) => driver.createClient({ RESP: 3 })
-    expectTypeOf<ReturnType<typeof resp2>>().toExtend<RedisClient>()
-    expectTypeOf<ReturnType<typeof resp3>>().toExtend<RedisClient>()
+  it('clients with modules and an explicit RESP version are assignable to RedisClient', () => {
+    const createResp2Client = (driver: typeof nodeRedis6) => driver.createClient({ RESP: 2 })
+    const createResp3Client = (driver: typeof nodeRedis5) => driver.createClient({ RESP: 3 })
+
+    expectTypeOf<ReturnType<typeof createResp2Client>>().toExtend<RedisClient>()
+    expectTypeOf<ReturnType<typeof createResp3Client>>().toExtend<RedisClient>()
     expectTypeOf<ioredis6.Redis<'resp3'>>().toExtend<RedisClient>()
   })
 
-  it('the first parameter of a store is still a client, which a wrapper can pass to the fence', () => {
+  // A wrapper may take its parameter type from a store, and pass the value to the fence, which accepts only a client.
+  it("the type of a store's first parameter is RedisClient, which excludes RedisConnection", () => {
     expectTypeOf<Parameters<typeof redisStore>[0]>().toEqualTypeOf<RedisClient>()
     expectTypeOf<Parameters<typeof redisRecords>[0]>().toEqualTypeOf<RedisClient>()
     expectTypeOf<Parameters<typeof redisCacheStore>[0]>().toEqualTypeOf<RedisClient>()
     expectTypeOf<RedisConnection>().not.toExtend<RedisClient>()
   })
 
-  it('a Map and a pipeline are not assignable', () => {
+  it('a Map and an ioredis pipeline are not assignable to RedisClient', () => {
     expectTypeOf<Map<string, string>>().not.toExtend<RedisClient>()
     expectTypeOf<ReturnType<ioredis6.Redis['pipeline']>>().not.toExtend<RedisClient>()
   })

@@ -1,5 +1,5 @@
-// Valkey in cluster mode, with a client that is not made for Clusters. After one command across slots in a script,
-// Valkey 9 fails the scripts of every program.
+// Valkey in cluster mode, used through a standalone client. Once a script has sent a cross-slot command, Valkey 9 fails
+// the scripts of every program. So each test ends by checking that an unrelated script still works.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
@@ -15,9 +15,11 @@ beforeAll(async () => {
 })
 afterAll(() => server?.stop())
 
-const otherScript = () => redisCli(server.port, 'eval', "return redis.call('INCR', KEYS[1])", '1', uniqueName())
+/** Increments a new key in a script, and so returns '1' if scripts work. */
+const runUnrelatedScript = () => redisCli(server.port, 'eval', "return redis.call('INCR', KEYS[1])", '1', uniqueName())
 
-function connect(changeInfo: (text: string) => string): RedisClient {
+/** `rewriteInfo` can change the server's reply to INFO, from which the store learns of cluster mode. */
+function connect(rewriteInfo = (info: string) => info): RedisClient {
   const redis = new Redis(server.port, '127.0.0.1')
   onTestFinished(() => redis.disconnect())
   return {
@@ -25,27 +27,32 @@ function connect(changeInfo: (text: string) => string): RedisClient {
     options: {},
     duplicate: () => redis.duplicate(),
     call: (name, ...args) =>
-      redis.call(name, ...args).then((reply) => (name === 'info' ? changeInfo(`${reply}`) : reply)),
+      redis.call(name, ...args).then((reply) => (name === 'info' ? rewriteInfo(`${reply}`) : reply)),
   }
 }
 
-it('the store recognizes the mode of Valkey, and keeps the token floor in the slot of the key', async () => {
-  await acquireOrThrow(redisStore(connect(String), { prefix: 'named:' }), 'report', 'a')
+it('the store detects the cluster mode of Valkey, and keeps the token floor in the slot of the key', async () => {
+  await acquireOrThrow(redisStore(connect(), { prefix: 'named:' }), 'report', 'a')
+
+  // The floor's key has a NUL after the prefix, and in cluster mode it ends in a hash tag.
   expect(await redisCli(server.port, 'keys', 'named:?floor*')).toMatch(/^named:.floor\{\w+\}$/)
-  expect(await otherScript()).toBe('1')
+  expect(await runUnrelatedScript()).toBe('1')
 })
 
 it.each(['hidden:', '{hidden}:', 'hidden{}:', 'hidden{:', 'hidden{}{tag}:'])(
-  'if Valkey hides its mode, a lock with the prefix %s works, and so do the scripts of other programs',
+  'if Valkey hides its cluster mode, a lock with the prefix %s works, and so do the scripts of other programs',
   async (prefix) => {
-    const client = connect((text) => text.replace('_mode:cluster', '_mode:standalone'))
+    const client = connect((info) => info.replace('_mode:cluster', '_mode:standalone'))
+
     await acquireOrThrow(redisStore(client, { prefix }), 'report', 'a')
-    expect(await otherScript()).toBe('1')
+
+    expect(await runUnrelatedScript()).toBe('1')
   },
 )
 
-it('doctor with a redis: URL finds all rights on Valkey, and leaves the scripts of other programs working', async () => {
+it('on Valkey, doctor with a redis: URL reports sufficient permissions, and other scripts still work', async () => {
   const { stdout } = await runCliInProcess(createWorkspace(), 'doctor', '--store', `redis://127.0.0.1:${server.port}`)
+
   expect(stdout).toContain('has sufficient permissions')
-  expect(await otherScript()).toBe('1')
+  expect(await runUnrelatedScript()).toBe('1')
 })
