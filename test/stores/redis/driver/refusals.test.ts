@@ -66,7 +66,7 @@ it('an ACL failure inside a script is a permanent error, in the wording of Redis
 })
 
 describe.each(clientKinds)('$name', (kind) => {
-  it('LOADING: while the server loads its data, an acquire waits or fails with advice, and leases survive', async () => {
+  it('LOADING: while the server loads data, an acquire waits or fails with advice, and leases survive', async () => {
     const server = await startServer(...SLOW_LOADING_ARGS)
     const store = await connectStore(server, kind)
     await acquireOrThrow(store, 'a', 'a')

@@ -29,7 +29,7 @@ it('on a half-open connection, once() times out with an error that advises redis
   await expect(call).rejects.toThrow('redisConnection')
 })
 
-it('on a half-open connection, the cache loads the value, and its store-down event advises redisConnection', async () => {
+it('on a half-open connection, the cache uses its loader, and store-down advises redisConnection', async () => {
   const cache = openCache({ store: redisCacheStore(await connectHalfOpenClient()), storeTimeoutMs: 50 })
 
   expect(await cache.namespace('rows', { load: () => 1 }).get(1)).toBe(1)

@@ -37,7 +37,7 @@ const ignoreErrors = <Client extends { on(event: 'error', listener: () => void):
 }
 
 describe('a client in the wrong state', () => {
-  it('without an offline queue, ioredis fails an acquire until it is ready, and the error advises waiting', async () => {
+  it('without an offline queue, ioredis fails an acquire until it is ready, with advice to wait', async () => {
     const client = ignoreErrors(new Redis({ port: fixture.port, enableOfflineQueue: false }))
 
     await expect(redisStore(client).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(

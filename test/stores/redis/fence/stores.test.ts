@@ -1,4 +1,5 @@
-// The birth mark of a Redis fence, with the stores whose tokens come from the client's clock in whole milliseconds.
+// A Redis fence with stores whose tokens come from the client's clock, rounded down to a millisecond. A token issued
+// right after `install()` must not look older than the birth mark, which is the time of `install()` in microseconds.
 import type { Redis } from 'ioredis'
 import { expect, it } from 'vitest'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
@@ -6,26 +7,30 @@ import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisFence } from '../../../../src/stores/redis/index.js'
 import { acquireOrThrow, makeGrant, RedisFixture } from '../harness.js'
 
-const bench = RedisFixture.forSuite()
-const shared = memoryStore()
-const quorum = bench.closeAfterSuite(
+const fixture = RedisFixture.forSuite()
+const olderMemoryStore = memoryStore()
+const quorum = fixture.closeAfterSuite(
   quorumStore([memoryStore(), memoryStore(), memoryStore()], { nodeTimeoutMs: 5_000 }),
 )
 
 it.each([
   ['a new memory store', () => memoryStore()],
-  ['a memory store that is older than the fence', () => shared],
+  ['a memory store that is older than the fence', () => olderMemoryStore],
   ['a quorum', () => quorum],
-])('a lease of %s may write at once after install()', async (_, storeOf) => {
-  const redis = (await bench.connect()) as unknown as Redis
-  for (let i = 0; i < 50; i++) {
+])('immediately after install(), the fence admits a new token from %s', async (_, getStore) => {
+  const redis = (await fixture.connect()) as unknown as Redis
+
+  // Many rounds, because the result depends on where in a millisecond the mark is set.
+  for (let round = 0; round < 50; round++) {
     await redis.flushall()
     const fence = redisFence(redis)
     await fence.install()
-    const store = storeOf()
-    const grant = makeGrant('report', `claim ${i}`, await acquireOrThrow(store, 'report', `claim ${i}`))
-    await fence.set(grant, 'report', i)
-    expect(await redis.get('report')).toBe(String(i))
+
+    const store = getStore()
+    const grant = makeGrant('report', `claim ${round}`, await acquireOrThrow(store, 'report', `claim ${round}`))
+    await fence.set(grant, 'report', round)
+
+    expect(await redis.get('report')).toBe(String(round))
     await store.release(grant)
   }
 })

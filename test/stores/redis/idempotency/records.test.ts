@@ -1,4 +1,5 @@
-// Records in Redis under all cases, with each kind of client; and what only Redis can do to them.
+// Idempotency records in Redis. The tests that all stores share run with each kind of client. The others cover what is
+// specific to Redis: the binary format, flushed scripts, maxmemory, TTLs and replicas.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { redisRecords } from '../../../../src/stores/redis/index.js'
@@ -9,26 +10,31 @@ import { defineRecordTests } from '../../../idempotency/run-cases.js'
 import { RedisCluster, RedisServer, redisCli } from '../../../servers/redis.js'
 import { type ConnectedClient, connectRepeatingClient, getClientKind } from '../clients.js'
 
-/** A record begins with a marker, its state, and the expiries of the run and the record in µs. */
-const AGE = `for _, key in ipairs(redis.call('KEYS', ARGV[1] .. '*')) do
-  local v = redis.call('GET', key)
-  if v then
-    local mark, state, expires, keep = struct.unpack('>BBdd', v)
-    local left = redis.call('PTTL', key) - ARGV[2]
-    if left <= 0 then redis.call('DEL', key)
-    else redis.call('SET', key, struct.pack('>BBdd', mark, state, expires - ARGV[2] * 1000, keep - ARGV[2] * 1000) .. v:sub(19), 'PX', left)
+/** The first 18 bytes of a record are a marker, its state, and the expiries of the run and the record in µs. */
+const AGE_RECORDS_SCRIPT = `local prefix, elapsedMs = ARGV[1], ARGV[2]
+for _, key in ipairs(redis.call('KEYS', prefix .. '*')) do
+  local record = redis.call('GET', key)
+  if record then
+    local marker, state, expiresUs, keepUs = struct.unpack('>BBdd', record)
+    local remainingMs = redis.call('PTTL', key) - elapsedMs
+    if remainingMs <= 0 then
+      redis.call('DEL', key)
+    else
+      local header = struct.pack('>BBdd', marker, state, expiresUs - elapsedMs * 1000, keepUs - elapsedMs * 1000)
+      redis.call('SET', key, header .. record:sub(19), 'PX', remainingMs)
     end
   end
 end`
 
-/** Moves the expiries of the records with this prefix back, as if this time had passed. */
-async function age(servers: RedisServer | RedisCluster, prefix: string, ms: number): Promise<void> {
+/** Moves the expiries of the records with this prefix back, as if `elapsedMs` had passed. */
+async function ageRecords(servers: RedisServer | RedisCluster, prefix: string, elapsedMs: number): Promise<void> {
   for (const port of servers instanceof RedisCluster ? servers.ports : [servers.port]) {
-    await redisCli(port, 'eval', AGE, '0', prefix, `${ms}`)
+    await redisCli(port, 'eval', AGE_RECORDS_SCRIPT, '0', prefix, `${elapsedMs}`)
   }
 }
 
-function withCases<Servers extends RedisServer | RedisCluster>(
+/** Runs the tests that all stores share, each under its own prefix. */
+function defineSharedTests<Servers extends RedisServer | RedisCluster>(
   name: string,
   start: () => Promise<Servers>,
   connect: (servers: Servers) => Promise<ConnectedClient>,
@@ -36,7 +42,7 @@ function withCases<Servers extends RedisServer | RedisCluster>(
   describe(name, () => {
     let servers: Servers
     let connected: ConnectedClient
-    let cases = 0
+    let caseCount = 0
     beforeAll(async () => {
       servers = await start()
       connected = await connect(servers)
@@ -45,34 +51,35 @@ function withCases<Servers extends RedisServer | RedisCluster>(
       await connected?.close()
       await servers?.stop()
     })
+
     defineRecordTests(name, () => {
-      const prefix = `case ${cases++}:`
-      const open = () => redisRecords(connected.client, { prefix })
+      const prefix = `case ${caseCount++}:`
+      const openRecords = () => redisRecords(connected.client, { prefix })
       return {
-        records: open(),
-        other: open(),
+        records: openRecords(),
+        other: openRecords(),
         unitMs: 120_000,
         prunesItself: true,
-        passMs: (ms) => age(servers, prefix, ms),
+        passMs: (ms) => ageRecords(servers, prefix, ms),
         close: async () => {},
       }
     })
   })
 }
 
-for (const kind of ['ioredis 6', 'node-redis 6']) {
-  withCases(
-    `redis, ${kind}`,
+for (const clientName of ['ioredis 6', 'node-redis 6']) {
+  defineSharedTests(
+    `redis, ${clientName}`,
     () => RedisServer.start(),
-    ({ port }) => getClientKind(kind).standalone(port),
+    ({ port }) => getClientKind(clientName).standalone(port),
   )
 }
-withCases(
+defineSharedTests(
   'redis, each command sent twice',
   () => RedisServer.start(),
   ({ port }) => connectRepeatingClient(port),
 )
-withCases(
+defineSharedTests(
   'redis cluster, ioredis 6',
   () => RedisCluster.start(),
   (cluster) => getClientKind('ioredis 6').cluster(cluster),
@@ -92,46 +99,51 @@ describe('redis records', () => {
 
   it('Redis records match the protocol on random histories', async () => {
     const prefix = 'history:'
-    await expectSameAsProtocol(redisRecords(connected.client, { prefix }), (_, ms) => age(server, prefix, ms), 150)
+    const records = redisRecords(connected.client, { prefix })
+
+    await expectSameAsProtocol(records, (_, ms) => ageRecords(server, prefix, ms), 150)
   })
 
-  it('read what version 1 wrote (golden)', async () => {
+  it('the golden records, in the binary format of version 1, can still be read', async () => {
     const client = new Redis(server.port)
-    /**
-     * Big-endian: marker, state, both expiries, token, attempt, afterUnknown, three length-prefixed strings, result.
-     */
+    // Big-endian: marker, state, both expiries, token, attempt, afterUnknown, three length-prefixed strings, result.
     for (const { key, state, fingerprint, claim, holder, token, attempt, afterUnknown, ...rest } of goldenRecords) {
-      const head = Buffer.alloc(31)
-      head.writeUInt8(0xf2, 0)
-      head.writeUInt8(state, 1)
-      for (const [i, number] of [rest.expiresUs, rest.keepUs, token].entries()) head.writeDoubleBE(number, 2 + 8 * i)
-      head.writeUInt32BE(attempt, 26)
-      head.writeUInt8(afterUnknown ? 1 : 0, 30)
-      const texts = [claim, fingerprint, holder].flatMap((one) => {
+      const header = Buffer.alloc(31)
+      header.writeUInt8(0xf2, 0)
+      header.writeUInt8(state, 1)
+      for (const [i, number] of [rest.expiresUs, rest.keepUs, token].entries()) header.writeDoubleBE(number, 2 + 8 * i)
+      header.writeUInt32BE(attempt, 26)
+      header.writeUInt8(afterUnknown ? 1 : 0, 30)
+
+      const strings = [claim, fingerprint, holder].flatMap((text) => {
         const length = Buffer.alloc(2)
-        length.writeUInt16BE(Buffer.byteLength(one))
-        return [length, Buffer.from(one)]
+        length.writeUInt16BE(Buffer.byteLength(text))
+        return [length, Buffer.from(text)]
       })
-      await client.set(`golden:${key}`, Buffer.concat([head, ...texts, Buffer.from(rest.text ?? '')]))
+      await client.set(`golden:${key}`, Buffer.concat([header, ...strings, Buffer.from(rest.text ?? '')]))
     }
+
     await expectReadsGoldenRecords(redisRecords(connected.client, { prefix: 'golden:' }))
     client.disconnect()
   })
 
-  it('go on when the server has lost its scripts', async () => {
+  it('a run can be extended and finished after SCRIPT FLUSH', async () => {
     const records = redisRecords(connected.client)
     const request = makeBeginRequest({ key: 'flushed' })
     await beginOrThrow(records, request)
+
     await redisCli(server.port, 'script', 'flush')
     expect(await records.extend(request, 60_000, 60_000)).toBe('extended')
+
     await redisCli(server.port, 'script', 'flush')
     expect(await records.finish(request, { is: 'returned', text: '1' }, 60_000)).toBe('recorded')
   })
 
-  it('leave a value alone that another client wrote', async () => {
+  it('if a key has a value that Holdfast did not write, begin and inspect fail, and the value is kept', async () => {
     await redisCli(server.port, 'set', 'holdfast-record:foreign', 'mine')
     await redisCli(server.port, 'lpush', 'holdfast-record:list', 'mine')
     const records = redisRecords(connected.client)
+
     for (const key of ['foreign', 'list']) {
       await expect(records.begin(makeBeginRequest({ key }))).rejects.toMatchObject({
         code: 'STORE_ERROR',
@@ -139,31 +151,36 @@ describe('redis records', () => {
       })
       await expect(records.inspect(key)).rejects.toMatchObject({ code: 'STORE_ERROR' })
     }
+
     expect(await redisCli(server.port, 'get', 'holdfast-record:foreign')).toBe('mine')
   })
 
-  it('keep the holder and the times of each claim when the claims are concurrent', async () => {
+  it('runs that begin concurrently each keep their own holder, fingerprint and TTL', async () => {
     const records = redisRecords(connected.client)
-    const requests = [1, 1, 2, 2, 1, 3].map((hours, i) =>
+    // Concurrent calls are batched, and some of these have their holder or their TTL in common.
+    const requests = [1, 1, 2, 2, 1, 3].map((ttlHours, i) =>
       makeBeginRequest({
         key: `together ${i}`,
         holder: `holder ${i % 2}`,
         fingerprint: `f${i}`,
-        ttlMs: hours * 3_600_000,
+        ttlMs: ttlHours * 3_600_000,
       }),
     )
+
     await Promise.all(requests.map((request) => beginOrThrow(records, request)))
+
     for (const { key, holder, fingerprint, ttlMs } of requests) {
-      const remainingMs = expect.closeTo(ttlMs, -6)
+      const remainingMs = expect.closeTo(ttlMs, -6) // within 500 s, which is enough to tell the hours apart
       expect(await records.inspect(key)).toMatchObject({ holder, fingerprint, remainingMs })
     }
   })
 
-  it('replay a result when the server has no free memory, and refuse a new key', async () => {
+  it('at maxmemory, a stored result is still replayed, and a new key is rejected', async () => {
     const records = redisRecords(connected.client)
     const request = makeBeginRequest({ key: 'before full' })
     await beginOrThrow(records, request)
     await records.finish(request, { is: 'returned', text: '1' }, 60_000)
+
     await redisCli(server.port, 'config', 'set', 'maxmemory', '1')
     try {
       expect(await records.begin(makeBeginRequest({ key: 'before full' }))).toMatchObject({ is: 'done' })
@@ -173,32 +190,39 @@ describe('redis records', () => {
     }
   })
 
-  it('go by themselves when their retention is over, and not before', async () => {
+  it("a record's key has a TTL that covers its retention, while it runs and after it has finished", async () => {
     const records = redisRecords(connected.client)
     const request = makeBeginRequest({ key: 'kept', ttlMs: 100_000, retentionMs: 5_000_000 })
+
     await beginOrThrow(records, request)
-    const running = Number(await redisCli(server.port, 'pttl', 'holdfast-record:kept'))
-    expect(running).toBeGreaterThan(5_000_000)
-    expect(running).toBeLessThanOrEqual(5_100_000)
+    const runningTtlMs = Number(await redisCli(server.port, 'pttl', 'holdfast-record:kept'))
+    expect(runningTtlMs).toBeGreaterThan(5_000_000)
+    expect(runningTtlMs).toBeLessThanOrEqual(5_100_000) // ttlMs + retentionMs
+
     await records.finish(request, { is: 'returned', text: '1' }, 9_000_000)
-    expect(Number(await redisCli(server.port, 'pttl', 'holdfast-record:kept'))).toBeGreaterThan(8_900_000)
+    const finishedTtlMs = Number(await redisCli(server.port, 'pttl', 'holdfast-record:kept'))
+    expect(finishedTtlMs).toBeGreaterThan(8_900_000)
   })
 
-  it('say when too few replicas have confirmed', async () => {
+  it('if too few replicas confirm a new record, begin fails with an unknown outcome', async () => {
+    // The server has no replica.
     const records = redisRecords(connected.client, { replicas: 1, replicasTimeoutMs: 50 })
+
     await expect(records.begin(makeBeginRequest({ key: 'unconfirmed' }))).rejects.toMatchObject({ outcome: 'unknown' })
   })
 
-  it('refuse calls after close', async () => {
+  it('after close(), begin fails and says that the records are closed', async () => {
     const records = redisRecords(connected.client)
+
     await records.close()
+
     await expect(records.begin(makeBeginRequest())).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringContaining('these records are closed'),
     })
   })
 
-  it('refuse options that are invalid', () => {
+  it('redisRecords rejects invalid options, and an object that is not a client', () => {
     for (const options of [{ prefix: '' }, { replicas: -1 }, { replicasTimeoutMs: Number.NaN }]) {
       expect(() => redisRecords(connected.client, options)).toThrow(/must/)
     }

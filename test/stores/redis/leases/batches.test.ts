@@ -1,84 +1,106 @@
-// How operations are grouped into calls of their script. The calls are recorded instead of being sent.
+// How `ScriptBatcher` groups concurrent operations into script calls. A fake server records the calls.
 import { expect, it, vi } from 'vitest'
 import { BATCH_MAX, ScriptBatcher, type ScriptCall } from '../../../../src/stores/redis/leases/batches.js'
 
-function setUp(more: Partial<ScriptCall> = {}) {
-  const sent: string[] = []
+function setUp(callOverrides: Partial<ScriptCall> = {}) {
+  /** The keys of each script call, separated by spaces. */
+  const sentBatches: string[] = []
   const server = {
     ready: () => undefined,
     idle: false,
     clustered: false,
-    isMoving: false,
-    args: [] as readonly string[],
+    isSlotMigrating: false,
+    lastArgs: [] as readonly string[],
+    /** Responds to each operation with its key. */
     async run(_label: string, _script: unknown, keys: readonly string[], args: readonly string[]) {
-      sent.push(keys.join(' '))
-      Object.assign(server, { idle: false, args })
-      if (server.isMoving && keys.length > 1) throw new Error('TRYAGAIN Multiple keys request during rehashing of slot')
+      sentBatches.push(keys.join(' '))
+      Object.assign(server, { idle: false, lastArgs: args })
+      if (server.isSlotMigrating && keys.length > 1)
+        throw new Error('TRYAGAIN Multiple keys request during rehashing of slot')
       return keys.length === 1 ? keys[0] : keys
     },
   }
   const batcher = new ScriptBatcher(server)
-  /** Keys with the same first letter have the same call. */
-  const one = (key: string, rare?: string) =>
+
+  /** The first letter of the key is the id of the call, so only keys with the same first letter can share a batch. */
+  const runOperation = (key: string, extraArg?: string) =>
     batcher.run(
-      { id: key.charAt(0), label: '', script: 'renew', args: ['common'], confirm: false, ...more },
+      { id: key.charAt(0), label: '', script: 'renew', args: ['common'], confirm: false, ...callOverrides },
       key,
       [key],
-      rare,
+      extraArg,
     )
-  /** Checks that each key gets its own answer, and gives the keys of each call. */
-  async function callsFor(...keys: string[]) {
-    expect(await Promise.all(keys.map((key) => one(key)))).toEqual(keys)
-    return sent.splice(0)
+
+  /** Runs an operation for each key concurrently, checks that each gets its own reply, and returns the batches. */
+  async function runAndGetBatches(...keys: string[]) {
+    expect(await Promise.all(keys.map((key) => runOperation(key)))).toEqual(keys)
+    return sentBatches.splice(0)
   }
-  const sizesFor = async (length: number) =>
-    (await callsFor(...Array.from({ length }, (_, i) => `a${i}`))).map((keys) => keys.split(' ').length)
-  return { server, one, callsFor, sizesFor }
+
+  async function runAndGetBatchSizes(operationCount: number) {
+    const batches = await runAndGetBatches(...Array.from({ length: operationCount }, (_, i) => `a${i}`))
+    return batches.map((batch) => batch.split(' ').length)
+  }
+
+  return { server, runOperation, runAndGetBatches, runAndGetBatchSizes }
 }
 
-it('a batch has operations of one call, 128 at most', async () => {
-  const { callsFor, sizesFor } = setUp()
-  expect(await callsFor('a1', 'b1', 'a2')).toEqual(['a1 a2', 'b1'])
-  expect(await sizesFor(BATCH_MAX + 1)).toEqual([BATCH_MAX, 1])
+it('operations with the same call id share a batch of at most BATCH_MAX', async () => {
+  const { runAndGetBatches, runAndGetBatchSizes } = setUp()
+
+  expect(await runAndGetBatches('a1', 'b1', 'a2')).toEqual(['a1 a2', 'b1'])
+  expect(await runAndGetBatchSizes(BATCH_MAX + 1)).toEqual([BATCH_MAX, 1])
 })
 
-it('in a Cluster a batch has keys of one slot', async () => {
-  const { server, callsFor } = setUp()
+it('in a Cluster, only keys of the same slot share a batch', async () => {
+  const { server, runAndGetBatches } = setUp()
   server.clustered = true
-  expect(await callsFor('a{x}1', 'a{y}', 'a{x}2')).toEqual(['a{x}1 a{x}2', 'a{y}'])
+
+  expect(await runAndGetBatches('a{x}1', 'a{y}', 'a{x}2')).toEqual(['a{x}1 a{x}2', 'a{y}'])
 })
 
-it('an urgent operation is sent at once on an idle connection, and the next ones in small batches', async () => {
-  const { server, sizesFor } = setUp({ urgent: true })
+it('on an idle connection, the first urgent operation is sent alone, and the rest in batches of 16', async () => {
+  const { server, runAndGetBatchSizes } = setUp({ urgent: true })
   server.idle = true
-  expect(await sizesFor(20)).toEqual([1, 16, 3])
+
+  expect(await runAndGetBatchSizes(20)).toEqual([1, 16, 3])
 })
 
-it('urgent operations go in batches of 64 while more than 64 operations are queued or in flight', async () => {
-  const { server, one, sizesFor } = setUp({ urgent: true })
-  expect(await sizesFor(130)).toEqual([64, 64, 2])
-  expect(await sizesFor(64)).toEqual([16, 16, 16, 16])
+it('urgent batches grow from 16 to 64 while more than 64 operations are queued or in flight', async () => {
+  const { server, runOperation, runAndGetBatchSizes } = setUp({ urgent: true })
+
+  expect(await runAndGetBatchSizes(130)).toEqual([64, 64, 2])
+  expect(await runAndGetBatchSizes(64)).toEqual([16, 16, 16, 16])
+
+  // One operation never gets its reply, so 64 more make 65.
   vi.spyOn(server, 'run').mockReturnValueOnce(new Promise(() => {}))
-  void one('b')
+  void runOperation('b')
   await Promise.resolve()
-  expect(await sizesFor(64)).toEqual([64])
+  expect(await runAndGetBatchSizes(64)).toEqual([64])
 })
 
-it('rare arguments are sent only if an operation of the batch has one', async () => {
-  const { server, one } = setUp()
-  await Promise.all([one('a1'), one('a2')])
-  expect(server.args).toEqual(['common', 'a1', 'a2'])
-  await Promise.all([one('a1'), one('a2', 'rare')])
-  expect(server.args).toEqual(['common', 'a1', 'a2', '', 'rare'])
+it('a batch includes the extra argument of each operation only if at least one is not empty', async () => {
+  const { server, runOperation } = setUp()
+
+  await Promise.all([runOperation('a1'), runOperation('a2')])
+  expect(server.lastArgs).toEqual(['common', 'a1', 'a2'])
+
+  await Promise.all([runOperation('a1'), runOperation('a2', 'rare')])
+  expect(server.lastArgs).toEqual(['common', 'a1', 'a2', '', 'rare'])
 })
 
-it('while a slot is being moved its operations are sent one by one, and later in batches again', async () => {
-  const { server, callsFor } = setUp()
-  server.isMoving = true
-  expect(await callsFor('a1', 'a2')).toEqual(['a1 a2', 'a1', 'a2'])
-  expect(await callsFor('a1', 'a2')).toEqual(['a1', 'a2'])
-  expect(await callsFor('b1', 'b2')).toEqual(['b1 b2', 'b1', 'b2'])
-  server.isMoving = false
-  for (let i = 0; i < 40; i++) await callsFor('a1', 'a2')
-  expect(await callsFor('a1', 'a2')).toEqual(['a1 a2'])
+it('while a slot migrates, its operations are sent one by one, and batching resumes later', async () => {
+  const { server, runAndGetBatches } = setUp()
+
+  // The rejected batch is resent key by key, and the next operations with its call id are not batched at all.
+  server.isSlotMigrating = true
+  expect(await runAndGetBatches('a1', 'a2')).toEqual(['a1 a2', 'a1', 'a2'])
+  expect(await runAndGetBatches('a1', 'a2')).toEqual(['a1', 'a2'])
+  // Operations with another call id still try a batch first.
+  expect(await runAndGetBatches('b1', 'b2')).toEqual(['b1 b2', 'b1', 'b2'])
+
+  // Batching is paused for 32 flushes.
+  server.isSlotMigrating = false
+  for (let i = 0; i < 40; i++) await runAndGetBatches('a1', 'a2')
+  expect(await runAndGetBatches('a1', 'a2')).toEqual(['a1 a2'])
 })

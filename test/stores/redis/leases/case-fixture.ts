@@ -1,5 +1,5 @@
-// Known pitfalls of Redis locks, as data. Each case runs on a real server of its own: Holdfast must pass it, and a lock
-// as people write it themselves (naive.ts) must fail it for the reason that the case names.
+// The fixture and the checks for the cases that describe known pitfalls of Redis locks. Each case runs on its own real
+// server. Holdfast must pass it, and a typical home-made lock (naive.ts) must fail it with the case's `naiveError`.
 import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
@@ -8,8 +8,8 @@ import { type RedisCluster, RedisServer } from '../../../servers/redis.js'
 import { realSleep } from '../../../servers/waiting.js'
 import type { ClientKind } from '../clients.js'
 
-/** Enough for a step on a busy machine, and less than the ttls that a case must not wait for. */
-const PATIENT_MS = 30_000
+/** Enough for a step on a busy machine, and less than the TTLs that a case must not wait for. */
+const STEP_TIMEOUT_MS = 30_000
 
 export interface CaseLease {
   readonly token: number
@@ -26,10 +26,11 @@ export interface CaseOptions {
   renewEveryMs?: number
   renew?: boolean
   signal?: AbortSignal
-  /** How a naive client waits. Holdfast has one way. */
+  /** How a naive client waits. Holdfast ignores this option. */
   wait?: 'by polling' | 'for a message' | 'in a queue'
 }
 
+/** The part of a lock library's API that the cases use. */
 export interface CaseClient {
   acquire(key: string, options?: CaseOptions): Promise<CaseLease>
   hold<T>(key: string, options: CaseOptions, work: (lease: CaseLease) => T | PromiseLike<T>): Promise<T>
@@ -37,11 +38,11 @@ export interface CaseClient {
 }
 
 export interface Address {
-  /** Where commands go. */
+  /** The port for commands. */
   readonly port: number
-  /** Where the connection for wake-ups goes; default the same. */
+  /** The port for the connection that receives wake-ups. Default: `port`. */
   readonly listenPort?: number
-  /** Timeout of one command. Default: that of the client. */
+  /** The timeout of one command. Default: the client's own. */
   readonly callTimeoutMs?: number
 }
 
@@ -51,15 +52,15 @@ export interface KeyState {
   readonly remainingMs: number
 }
 
-/** Makes clients of one library. */
+/** A lock library under test: Holdfast or the naive lock. */
 export interface LockLibrary {
   readonly name: string
   /**
-   * How long a case waits for what must happen long before a ttl expires. It never happens with the naive client, so a
-   * short wait is enough there.
+   * How long a case waits for an event that must happen long before a TTL expires. With the naive client, the event
+   * never happens, so a short wait is enough.
    */
   readonly waitLimitMs: number
-  /** The key in Redis. */
+  /** Returns the Redis key in which the library stores the lock `key`. */
   redisKey(key: string): string
   connect(address: Address): Promise<CaseClient>
   connectCluster(cluster: RedisCluster): Promise<CaseClient>
@@ -70,7 +71,7 @@ export interface ServerCase {
   readonly title: string
   /** Matches the error with which the naive client fails. */
   readonly naiveError: RegExp
-  run(stage: CaseFixture): Promise<void>
+  run(fixture: CaseFixture): Promise<void>
 }
 
 /** A case that needs a Cluster. */
@@ -83,92 +84,94 @@ export type Outcome<T> = { readonly value: T; readonly error?: undefined } | { r
 /** The server of a case, and its clients and proxies. */
 export class CaseFixture {
   readonly server: RedisServer
-  readonly #maker: LockLibrary
-  readonly #closing: { close(): unknown }[] = []
+  readonly #library: LockLibrary
+  readonly #resources: { close(): unknown }[] = []
 
-  private constructor(server: RedisServer, maker: LockLibrary) {
+  private constructor(server: RedisServer, library: LockLibrary) {
     this.server = server
-    this.#maker = maker
+    this.#library = library
   }
 
-  static async runCase({ run }: ServerCase, maker: LockLibrary): Promise<void> {
-    const stage = new CaseFixture(await RedisServer.start(), maker)
+  static async runCase({ run }: ServerCase, library: LockLibrary): Promise<void> {
+    const fixture = new CaseFixture(await RedisServer.start(), library)
     try {
-      await run(stage)
+      await run(fixture)
     } finally {
-      for (const thing of stage.#closing.reverse()) await thing.close()
-      await stage.server.stop()
+      for (const resource of fixture.#resources.reverse()) await resource.close()
+      await fixture.server.stop()
     }
   }
 
-  /** A client, by default with a direct connection to the server. */
+  /** Connects a client, by default directly to the server. */
   async connect(address: Partial<Address> = {}): Promise<CaseClient> {
-    const client = await this.#maker.connect({ port: this.server.port, ...address })
-    this.#closing.push(client)
+    const client = await this.#library.connect({ port: this.server.port, ...address })
+    this.#resources.push(client)
     return client
   }
 
   async startProxy(): Promise<TcpProxy> {
     const proxy = await tcpProxy({ port: this.server.port })
-    this.#closing.push(proxy)
+    this.#resources.push(proxy)
     return proxy
   }
 
   inspect(key: string): Promise<KeyState> {
-    return this.#maker.inspect({ port: this.server.port }, key)
+    return this.#library.inspect({ port: this.server.port }, key)
   }
 
   get waitLimitMs(): number {
-    return this.#maker.waitLimitMs
+    return this.#library.waitLimitMs
   }
 
-  /** Waits until the server shows that the key has been renewed. `why`: the error when it does not. */
-  async waitForRenewal(key: string, why: string): Promise<void> {
-    let beforeMs = Number.POSITIVE_INFINITY
+  /** Waits until the key's remaining time on the server rises, which shows a renewal. */
+  async waitForRenewal(key: string, failureMessage: string): Promise<void> {
+    let previousRemainingMs = Number.POSITIVE_INFINITY
     const isRenewed = async () => {
       const { remainingMs } = await this.inspect(key)
-      const hasRisen = remainingMs > beforeMs
-      beforeMs = remainingMs
+      const hasRisen = remainingMs > previousRemainingMs
+      previousRemainingMs = remainingMs
       return hasRisen
     }
-    await expectEventually(why, isRenewed, this.waitLimitMs)
+    await expectEventually(failureMessage, isRenewed, this.waitLimitMs)
   }
 
   redisKey(key: string): string {
-    return this.#maker.redisKey(key)
+    return this.#library.redisKey(key)
   }
 }
 
 /** Holdfast with one of the Redis clients. */
 export function createHoldfastLibrary(kind: ClientKind): LockLibrary {
-  const make = (client: RedisClient, close: () => unknown, callTimeoutMs?: number): CaseClient => {
+  const createClient = (client: RedisClient, close: () => unknown, callTimeoutMs?: number): CaseClient => {
     const leases = createLeases({
       store: redisStore(client),
-      waitMs: PATIENT_MS,
+      waitMs: STEP_TIMEOUT_MS,
       ...(callTimeoutMs === undefined ? undefined : { callTimeoutMs }),
     })
-    const plain = ({ wait: _, ...options }: CaseOptions = {}) => options
+
+    const withoutWait = ({ wait: _, ...options }: CaseOptions = {}) => options
     return {
-      acquire: (key, options) => leases.acquire(key, plain(options)),
-      hold: (key, options, work) => leases.hold(key, plain(options), work),
+      acquire: (key, options) => leases.acquire(key, withoutWait(options)),
+      hold: (key, options, work) => leases.hold(key, withoutWait(options), work),
       async close() {
         leases.close({ drainMs: 0 }).catch(() => {})
         await close()
       },
     }
   }
+
   return {
     name: `Holdfast, ${kind.name}`,
-    waitLimitMs: PATIENT_MS,
+    waitLimitMs: STEP_TIMEOUT_MS,
     redisKey: (key) => `holdfast:${key}`,
     async connect({ port, listenPort, callTimeoutMs }) {
       const { client, close } = await kind.standalone(port)
       if (listenPort !== undefined) kind.routeWakeUpsThrough(client, listenPort)
-      return make(client, close, callTimeoutMs)
+      return createClient(client, close, callTimeoutMs)
     },
     async connectCluster(cluster) {
       const { client, close } = await kind.cluster(cluster)
-      return make(client, close)
+      return createClient(client, close)
     },
     async inspect({ port }, key) {
       const { client, close } = await kind.standalone(port)
@@ -179,37 +182,36 @@ export function createHoldfastLibrary(kind: ClientKind): LockLibrary {
   }
 }
 
-/** Fails the case, for this reason. */
-export function fail(why: string): never {
-  throw new Error(why)
+export function fail(failureMessage: string): never {
+  throw new Error(failureMessage)
 }
 
-export function expectThat(condition: unknown, why: string): asserts condition {
-  if (!condition) fail(why)
+export function expectThat(condition: unknown, failureMessage: string): asserts condition {
+  if (!condition) fail(failureMessage)
 }
 
-/** The outcome of a promise that must settle within `withinMs`. */
+/** Returns the value or the error of a promise. Fails the case if the promise does not settle within `withinMs`. */
 export async function settleWithin<T>(
   promise: PromiseLike<T>,
-  withinMs = PATIENT_MS,
-  late = `no answer within ${withinMs} ms`,
+  withinMs = STEP_TIMEOUT_MS,
+  timeoutMessage = `no answer within ${withinMs} ms`,
 ): Promise<Outcome<T>> {
   const settled = Promise.resolve(promise).then(
     (value) => ({ value }),
     (error: Error) => ({ error }),
   )
-  return (await Promise.race([settled, realSleep(withinMs)])) ?? fail(late)
+  return (await Promise.race([settled, realSleep(withinMs)])) ?? fail(timeoutMessage)
 }
 
-/** Waits until a condition holds. `why`: the error when it does not. */
+/** Waits until `condition` holds, and otherwise fails the case with `failureMessage`. */
 export async function expectEventually(
-  why: string,
+  failureMessage: string,
   condition: () => Promise<boolean> | boolean,
-  withinMs = PATIENT_MS,
+  withinMs = STEP_TIMEOUT_MS,
 ): Promise<void> {
-  const untilMs = performance.now() + withinMs
+  const deadlineMs = performance.now() + withinMs
   while (!(await condition())) {
-    if (performance.now() > untilMs) fail(why)
+    if (performance.now() > deadlineMs) fail(failureMessage)
     await realSleep(10)
   }
 }

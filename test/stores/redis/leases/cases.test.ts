@@ -1,24 +1,26 @@
-// Runs the known pitfalls of Redis locks on real servers: Holdfast passes each, with ioredis and node-redis, and a
-// naive lock fails each.
+// Runs the known pitfalls of Redis locks on real servers. Holdfast must pass each case, with ioredis and node-redis. A
+// naive lock must fail it, which proves that the case really provokes its pitfall.
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { RedisCluster } from '../../../servers/redis.js'
 import { getClientKind } from '../clients.js'
 import { acquireCases } from './acquire-cases.js'
-import { CaseFixture, createHoldfastLibrary, type LockLibrary } from './case-fixture.js'
+import { CaseFixture, type ClusterCase, createHoldfastLibrary, type LockLibrary } from './case-fixture.js'
 import { holdCases } from './hold-cases.js'
 import { naiveLibrary } from './naive.js'
 import { clusterCases, serverCases } from './server-cases.js'
 
 vi.setConfig({ maxConcurrency: 8 })
 
-const makers = ['ioredis 6', 'node-redis 6'].map((name) => createHoldfastLibrary(getClientKind(name)))
+const holdfastLibraries = ['ioredis 6', 'node-redis 6'].map((name) => createHoldfastLibrary(getClientKind(name)))
 
 describe('on one server', () => {
-  for (const one of [...acquireCases, ...holdCases, ...serverCases]) {
-    it.concurrent.each(makers)(`${one.title}: $name`, (maker) => CaseFixture.runCase(one, maker))
+  for (const testCase of [...acquireCases, ...holdCases, ...serverCases]) {
+    it.concurrent.each(holdfastLibraries)(`${testCase.title}: $name`, (library) =>
+      CaseFixture.runCase(testCase, library),
+    )
 
-    it.concurrent(`a naive lock fails: ${one.title}`, async ({ expect }) => {
-      await expect(CaseFixture.runCase(one, naiveLibrary)).rejects.toThrow(one.naiveError)
+    it.concurrent(`a naive lock fails: ${testCase.title}`, async ({ expect }) => {
+      await expect(CaseFixture.runCase(testCase, naiveLibrary)).rejects.toThrow(testCase.naiveError)
     })
   }
 })
@@ -30,20 +32,20 @@ describe('in a Cluster', () => {
   })
   afterAll(() => cluster?.stop())
 
-  const play = async (one: (typeof clusterCases)[number], maker: LockLibrary) => {
-    const client = await maker.connectCluster(cluster)
+  const runClusterCase = async (testCase: ClusterCase, library: LockLibrary) => {
+    const client = await library.connectCluster(cluster)
     try {
-      await one.run(client)
+      await testCase.run(client)
     } finally {
       await client.close()
     }
   }
 
-  for (const one of clusterCases) {
-    it.each(makers)(`${one.title}: $name`, (maker) => play(one, maker))
+  for (const testCase of clusterCases) {
+    it.each(holdfastLibraries)(`${testCase.title}: $name`, (library) => runClusterCase(testCase, library))
 
-    it(`a naive lock fails: ${one.title}`, async () => {
-      await expect(play(one, naiveLibrary)).rejects.toThrow(one.naiveError)
+    it(`a naive lock fails: ${testCase.title}`, async () => {
+      await expect(runClusterCase(testCase, naiveLibrary)).rejects.toThrow(testCase.naiveError)
     })
   }
 })

@@ -1,5 +1,4 @@
-// The Redis store under the whole suite on one server, with each client but the latest ioredis.
-
+// Runs the conformance suite on one Redis server, with each client except ioredis 6, which conformance.test.ts covers.
 import { RedisServer } from '../../../servers/redis.js'
 import { clientKinds } from '../clients.js'
 import { defineConformanceTests } from '../conformance.js'

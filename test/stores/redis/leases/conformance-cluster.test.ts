@@ -1,5 +1,4 @@
-// The Redis store under the whole suite on a Cluster of three masters, with ioredis and node-redis.
-
+// Runs the conformance suite on a Redis Cluster of three masters, with ioredis and node-redis.
 import { RedisCluster, RedisServer } from '../../../servers/redis.js'
 import { getClientKind } from '../clients.js'
 import { defineConformanceTests } from '../conformance.js'
@@ -13,7 +12,7 @@ for (const kind of topologyClientKinds) {
   )
 }
 
-// A client that knows nothing of slots, on a Cluster behind one address.
+// A standalone client, which is unaware of slots, on a Cluster behind one address.
 defineConformanceTests(
   'redis cluster behind one address, ioredis 6',
   () => RedisServer.startSingleNodeCluster(),

@@ -1,4 +1,5 @@
-// The Redis store under the whole suite, on a client that sends each command twice and gives the second answer.
+// Runs the conformance suite with a Redis client that sends each command twice and returns the second reply, as a
+// client does that resends a command after a broken connection.
 import { conformance } from '../../../../src/testing/index.js'
 import { RedisServer } from '../../../servers/redis.js'
 import { connectRepeatingClient } from '../clients.js'
@@ -8,7 +9,7 @@ defineConformanceTests(
   'redis, each command sent twice',
   () => RedisServer.start(),
   ({ port }) => connectRepeatingClient(port),
-  // Sent again, a handover finds the old claim ended, and cannot tell that it had expired before. Its work was over by
-  // then.
+  // A resent handover finds that the old claim has ended, and cannot tell that it had expired before the first attempt.
+  // The old holder's work has finished by then.
   conformance.filter(({ id }) => id !== 'G4-handover-of-an-expired-claim'),
 )

@@ -1,5 +1,4 @@
-// The Redis store under the whole suite on a primary that is found through Sentinel, with ioredis and node-redis.
-
+// Runs the conformance suite on a Redis primary that is found through Sentinel, with ioredis and node-redis.
 import { RedisReplication } from '../../../servers/redis.js'
 import { defineConformanceTests } from '../conformance.js'
 import { topologyClientKinds } from '../topology-kinds.js'

@@ -1,5 +1,4 @@
-// The Redis store under the whole suite on one server, with ioredis.
-
+// Runs the conformance suite on one Redis server, with ioredis.
 import { RedisServer } from '../../../servers/redis.js'
 import { getClientKind } from '../clients.js'
 import { defineConformanceTests } from '../conformance.js'

@@ -1,6 +1,6 @@
-// Runs each fault during a hold. The holder writes while it considers itself the holder, and so does the next one. The
-// register behind a fence must be in the order of the tokens after every fault. The register without a fence shows when
-// there were two holders at once.
+// Injects each fault of fault-runs.ts while a client holds a lease and a second client waits for it. Both write their
+// tokens to two registers for as long as they consider themselves the holder. The fenced register must stay in token
+// order after every fault. The plain register gets out of order if there were two holders at once.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { RedisServer } from '../../../servers/redis.js'
@@ -12,39 +12,43 @@ import { Registers } from './registers.js'
 
 vi.setConfig({ maxConcurrency: 8 })
 
-let server: RedisServer
-let data: Redis
+// The registers have their own server, which no fault affects.
+let registerServer: RedisServer
+let registerClient: Redis
 beforeAll(async () => {
-  server = await RedisServer.start()
-  data = new Redis({ port: server.port })
+  registerServer = await RedisServer.start()
+  registerClient = new Redis({ port: registerServer.port })
 })
 afterAll(async () => {
-  data?.disconnect()
-  await server?.stop()
+  registerClient?.disconnect()
+  await registerServer?.stop()
 })
 
-async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, inject: happen }: FaultRun, kind: string) {
-  const world = await FaultFixture.start(getClientKind(kind), args)
-  const registers = new Registers(data, uniqueName('register'))
-  let ended = false
+async function runFault({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, inject }: FaultRun, clientName: string) {
+  const fixture = await FaultFixture.start(getClientKind(clientName), args)
+  const registers = new Registers(registerClient, uniqueName('register'))
+  let hasRunEnded = false
+
   try {
-    const lease = await (await world.createLeases(world.proxy.port)).acquire('k', {
+    // The first holder connects through the proxy, and keeps writing until it notices a loss or is stopped.
+    const firstLease = await (await fixture.createLeases(fixture.proxy.port)).acquire('k', {
       ttlMs,
       renewEveryMs,
-      callTimeoutMs: ttlMs / 3, // a busy machine may take its time
+      callTimeoutMs: ttlMs / 3, // calls can be slow on a busy machine
     })
-    let stopped = false
-    const writes = (async () => {
-      while (lease.held && !stopped) {
-        await registers.write(lease)
+    let isWriterStopped = false
+    const writeLoop = (async () => {
+      while (firstLease.held && !isWriterStopped) {
+        await registers.write(firstLease)
         await realSleep(20)
       }
     })()
-    await registers.write(lease)
-    const next = (async () => {
-      while (!ended) {
-        // After a failover the next client connects to another server.
-        const lease = await world
+    await registers.write(firstLease)
+
+    // Each attempt of the next holder uses a new client, because after a failover it must connect to another server.
+    const nextAcquire = (async () => {
+      while (!hasRunEnded) {
+        const lease = await fixture
           .createLeases()
           .then((leases) => leases.acquire('k', { ttlMs: 60_000, waitMs: 1_000 }))
           .catch(() => undefined)
@@ -52,84 +56,100 @@ async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, injec
       }
       throw new Error('the run has ended')
     })()
-    next.catch(() => {})
-    await happen(world, async () => {
-      stopped = true
-      await writes
-      await lease.release()
+    nextAcquire.catch(() => {})
+
+    await inject(fixture, async () => {
+      isWriterStopped = true
+      await writeLoop
+      await firstLease.release()
     })
-    const other = await next
-    await registers.write(other)
-    if (lease.held) await registers.write(lease)
-    stopped = true
-    await writes
+
+    // If the first holder still considers itself the holder, it writes once more after the next one.
+    const nextLease = await nextAcquire
+    await registers.write(nextLease)
+    if (firstLease.held) await registers.write(firstLease)
+    isWriterStopped = true
+    await writeLoop
+
     return {
-      lease,
-      next: other,
-      lateAdmitted: await registers.writeLate(lease),
-      ...(await registers.readStaleWrites()),
+      firstLease,
+      nextLease,
+      wasStaleWriteAdmitted: await registers.writeLate(firstLease),
+      staleWrites: await registers.readStaleWrites(),
     }
   } finally {
-    ended = true
-    await world.close()
+    hasRunEnded = true
+    await fixture.close()
   }
 }
 
-describe.each(['ioredis 6', 'node-redis 6'])('%s', (kind) => {
-  for (const run of faultRuns) {
-    const what = run.overlap ? 'two holders at once, and the fence refuses the old one' : 'one holder at a time'
-    it.concurrent(`${run.title}: ${what}`, async ({ expect }) => {
-      const { lease, next, lateAdmitted, fenced, plain } = await play(run, kind)
-      expect(next.token).toBeGreaterThan(lease.token)
-      expect(lateAdmitted).toBe(false)
-      expect(fenced).toEqual([])
-      if (run.overlap) expect(plain).not.toEqual([])
-      else expect(plain).toEqual([])
+describe.each(['ioredis 6', 'node-redis 6'])('%s', (clientName) => {
+  for (const fault of faultRuns) {
+    const expected = fault.overlap ? 'two holders at once, and the fence rejects the old one' : 'one holder at a time'
+
+    it.concurrent(`${fault.title}: ${expected}`, async ({ expect }) => {
+      const { firstLease, nextLease, wasStaleWriteAdmitted, staleWrites } = await runFault(fault, clientName)
+
+      expect(nextLease.token).toBeGreaterThan(firstLease.token)
+      expect(wasStaleWriteAdmitted).toBe(false)
+      expect(staleWrites.fenced).toEqual([])
+      if (fault.overlap) expect(staleWrites.plain).not.toEqual([])
+      else expect(staleWrites.plain).toEqual([])
     })
   }
 })
 
 describe('lost replies', () => {
   it.each(['ioredis 6', 'node-redis 6'])(
-    'one holder at a time, when an acquire, a handover and a release lose their replies: %s',
-    async (kind) => {
-      const world = await FaultFixture.start(getClientKind(kind), [])
-      const registers = new Registers(data, uniqueName('register'))
-      const [near, far] = [await world.createLeases(world.proxy.port), await world.createLeases()]
-      await (await near.acquire('warm')).release()
+    'if the replies to an acquire, a handover and a release are lost, there is one holder at a time: %s',
+    async (clientName) => {
+      const fixture = await FaultFixture.start(getClientKind(clientName), [])
+      const registers = new Registers(registerClient, uniqueName('register'))
+      const proxiedLeases = await fixture.createLeases(fixture.proxy.port)
+      const directLeases = await fixture.createLeases()
+      await (await proxiedLeases.acquire('warm')).release() // loads the scripts into the server
       const options = { ttlMs: 30_000, callTimeoutMs: 500, waitMs: 30_000 }
-      const lost = async <T>(work: () => Promise<T>, arrived: () => Promise<boolean>) => {
-        world.proxy.swallowReplies()
-        const done = work()
-        await waitUntil('the request at the server', arrived)
-        await realSleep(600) // longer than its timeout
-        world.proxy.heal()
-        return await done
+
+      /** Discards replies until the server has applied the operation, and the call has timed out. */
+      const withLostReply = async <T>(operation: () => Promise<T>, isApplied: () => Promise<boolean>) => {
+        fixture.proxy.swallowReplies()
+        const result = operation()
+        await waitUntil('the request at the server', isApplied)
+        await realSleep(600) // longer than callTimeoutMs
+        fixture.proxy.heal()
+        return await result
       }
-      const store = await world.createStore()
-      const record = async () => await store.inspect('k')
-      const first = await lost(
-        () => near.acquire('k', options),
-        async () => (await record())?.state === 'held',
+      const store = await fixture.createStore()
+      const readRecord = async () => await store.inspect('k')
+
+      // An acquire loses its reply.
+      const firstLease = await withLostReply(
+        () => proxiedLeases.acquire('k', options),
+        async () => (await readRecord())?.state === 'held',
       )
-      await registers.write(first)
-      const waiting = near.acquire('k', options)
-      await lost(
-        () => first.release(),
-        async () => (await record())?.token !== first.token,
+      await registers.write(firstLease)
+
+      // The next waiter is in the same client, so this release is a local handover.
+      const secondAcquire = proxiedLeases.acquire('k', options)
+      await withLostReply(
+        () => firstLease.release(),
+        async () => (await readRecord())?.token !== firstLease.token,
       )
-      const second = await waiting
-      expect(second.token).toBeGreaterThan(first.token)
-      await registers.write(second)
-      const third = far.acquire('k', options)
-      await lost(
-        () => second.release(),
-        async () => (await record())?.claim !== second.grant.claim,
+      const secondLease = await secondAcquire
+      expect(secondLease.token).toBeGreaterThan(firstLease.token)
+      await registers.write(secondLease)
+
+      // The next waiter is in another client, so this is an ordinary release.
+      const thirdAcquire = directLeases.acquire('k', options)
+      await withLostReply(
+        () => secondLease.release(),
+        async () => (await readRecord())?.claim !== secondLease.grant.claim,
       )
-      await registers.write(await third)
-      expect(await registers.writeLate(second)).toBe(false)
+      await registers.write(await thirdAcquire)
+
+      expect(await registers.writeLate(secondLease)).toBe(false)
       expect(await registers.readStaleWrites()).toEqual({ fenced: [], plain: [] })
-      await world.close()
+      await fixture.close()
     },
   )
 })
