@@ -1,6 +1,7 @@
 // `redisFence` rejects the stale writes of a previous lock holder to an application's data in Redis. The tests cover
 // every client, the loss of the fence's own data, invalid arguments, and a Cluster.
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import type { Redis } from 'ioredis'
+import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../../../src/core/errors.js'
 import { type RedisFence, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
@@ -233,14 +234,20 @@ describe('the birth mark', () => {
     const key = uniqueName()
 
     await fence.set(makeGrant(key, 'a', 1), key, 'a')
-
     await expect(fence.set(makeGrant(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+
+    // The birth mark would admit a counter too, but not a timestamp from before the server started.
+    const otherKey = uniqueName()
+    await fence.set(makeGrant(otherKey, 'a', OLD_TOKEN), otherKey, 'old')
+    expect(await runCommand('get', otherKey)).toBe('old')
   })
 })
 
 describe('invalid arguments', () => {
   it('an invalid argument causes an InvalidArgumentError before any command is sent', async () => {
-    const client = await fixture.connect()
+    const client = (await fixture.connect()) as Redis
+    await client.ping() // finishes the handshake, whose commands must not count
+    const sendCommand = vi.spyOn(client, 'sendCommand')
     const fence = redisFence(client)
     const grant = makeGrant('a', 'a', 7)
 
@@ -261,6 +268,8 @@ describe('invalid arguments', () => {
     // A prefix may have 1 to 128 characters.
     for (const prefix of ['', 'p'.repeat(129)])
       expect(() => redisFence(client, { prefix })).toThrow(InvalidArgumentError)
+
+    expect(sendCommand).not.toHaveBeenCalled()
   })
 
   it('the error for an invalid argument names that argument, and no token is stored', async () => {
