@@ -45,7 +45,7 @@ async function connectNodeRedis(options: object, { onTestFinished }: TestContext
 }
 
 describe.concurrent('with a plain client', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () => {
-  it('ioredis with the options advised by Holdfast 1.3.0 survives failovers and half-open connections', async (test) => {
+  it('ioredis with the options advised in v1.3.0 survives failovers and half-open connections', async (test) => {
     const endpoint = await startAddress(test)
     const reconnectOnError = (error: Error) => /\b(READONLY|MOVED)\b/.test(error.message)
     const client = connectIoredis(endpoint.url, { socketTimeout: 5_000, reconnectOnError }, test)
