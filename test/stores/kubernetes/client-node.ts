@@ -1,4 +1,4 @@
-// Reaches an API server or its proxy through @kubernetes/client-node.
+// Connects to an API server or its proxy with the official client, @kubernetes/client-node.
 import type { Agent } from 'node:https'
 import {
   CoordinationV1Api,
@@ -14,21 +14,23 @@ import type { KubernetesAddress } from '../../servers/kubernetes.js'
 export function createOfficialClient(server: KubernetesAddress, token: string, agent?: Agent) {
   const config = new KubeConfig()
   config.loadFromOptions({
-    clusters: [{ name: 'c', server: server.url, caData: Buffer.from(server.ca).toString('base64') }],
-    users: [{ name: 'u', token }],
-    contexts: [{ name: 'x', cluster: 'c', user: 'u' }],
-    currentContext: 'x',
+    clusters: [{ name: 'cluster', server: server.url, caData: Buffer.from(server.ca).toString('base64') }],
+    users: [{ name: 'user', token }],
+    contexts: [{ name: 'context', cluster: 'cluster', user: 'user' }],
+    currentContext: 'context',
   })
+
   const watch = new Watch(config)
   if (agent === undefined) return { api: config.makeApiClient(CoordinationV1Api), watch }
-  const pre = async (request: RequestContext) => {
+
+  const useAgent = async (request: RequestContext) => {
     request.setAgent?.(agent) // Version 2 of the client takes no agent.
     return request
   }
   const configuration = createConfiguration({
     baseServer: new ServerConfiguration(server.url, {}),
     authMethods: { default: config },
-    promiseMiddleware: [{ pre, post: async (response) => response }],
+    promiseMiddleware: [{ pre: useAgent, post: async (response) => response }],
   })
   return { api: new CoordinationV1Api(configuration), watch }
 }

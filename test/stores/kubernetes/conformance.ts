@@ -1,4 +1,4 @@
-// Runs the conformance suite on a real API server. The account has only the Role of the docs.
+// Runs the conformance suite on a real API server. The service account has only the documented Role.
 import { afterAll, beforeAll, vi } from 'vitest'
 import type { LeaseStore } from '../../../src/index.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
@@ -14,15 +14,17 @@ export function defineConformanceTests(name: string, connect: Connect, cases = e
   // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
   // machine a lease expires between two steps of a case.
   vi.setConfig({ maxConcurrency: 12 })
+
   let server: KubernetesServer
   beforeAll(async () => {
     server = await KubernetesServer.start()
   })
   afterAll(() => server?.stop())
+
   defineServerConformanceTests({
     name,
     cases,
-    doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one ttl.
+    doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one TTL.
     async create() {
       // In a shared namespace, each watch and list would carry the Leases of all cases.
       const open = connect(server, await server.namespace())

@@ -1,4 +1,4 @@
-// Reaches an API server or its proxy as a pod does, through its mounted service account.
+// Connects to an API server or its proxy as a pod does. A temporary folder plays the mounted service account.
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -15,6 +15,7 @@ export interface MountedServiceAccount {
   readonly folder: string
   /** Writes a file of the mount, as the kubelet does when it rotates a token. */
   write(file: 'token' | 'ca.crt' | 'namespace', text: string): void
+  /** Closes the client, and deletes the folder. */
   remove(): void
 }
 
@@ -34,6 +35,7 @@ export function mountServiceAccount(
   write('token', `${token}\n`)
   write('ca.crt', server.ca)
   write('namespace', name)
+
   const api = inClusterLeases({ folder, host: '127.0.0.1', port: server.port, ...options })
   return {
     api,

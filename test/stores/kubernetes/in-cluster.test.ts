@@ -1,4 +1,5 @@
-// The API by the mount of a pod: what it reads, when it reads it again, and what it says when something is missing.
+// The in-cluster client on a real API server: how it finds the server, when it rereads the mounted service account,
+// and how it handles missing files and failing connections.
 import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { rmSync } from 'node:fs'
@@ -17,19 +18,23 @@ import { waitUntil } from '../../servers/waiting.js'
 import { expectBoundedResources } from '../shared/resources.js'
 import { type MountedServiceAccount, mountServiceAccount } from './harness.js'
 
+/** The client rereads its token and CA certificate at this interval. */
+const RELOAD_INTERVAL_MS = 60_000
+
 const namespace = 'jobs'
 let server: KubernetesServer
 let proxy: KubernetesProxy
-let jobs: KubernetesNamespace
-let pod: MountedServiceAccount
+let jobsNamespace: KubernetesNamespace
+/** For tests that need no mount of their own. It connects through `proxy`. */
+let sharedPod: MountedServiceAccount
 beforeAll(async () => {
   server = await KubernetesServer.start()
   proxy = await KubernetesProxy.start(server)
-  jobs = await server.namespace(namespace)
-  pod = mountServiceAccount(proxy, jobs)
+  jobsNamespace = await server.namespace(namespace)
+  sharedPod = mountServiceAccount(proxy, jobsNamespace)
 })
 afterAll(async () => {
-  pod?.remove()
+  sharedPod?.remove()
   await proxy?.stop()
   await server?.stop()
 })
@@ -39,257 +44,305 @@ afterEach(() => {
   proxy.revokedTokens.clear()
 })
 
-let names = 0
-const fresh = () => `pod-${++names}`
-const openOn = ({ api }: MountedServiceAccount) => kubernetesStore(api, { namespace: api.namespace })
-const acquire = (one: MountedServiceAccount, key = fresh()) =>
-  openOn(one).acquire({ key, claim: 'claim', holder: 'pod', ttlMs: 60_000 })
+let keyCount = 0
+const uniqueKey = () => `pod-${++keyCount}`
+const createStore = ({ api }: MountedServiceAccount) => kubernetesStore(api, { namespace: api.namespace })
+const acquire = (pod: MountedServiceAccount, key = uniqueKey()) =>
+  createStore(pod).acquire({ key, claim: 'claim', holder: 'pod', ttlMs: 60_000 })
 
-describe('where it is found', () => {
-  it('host and port come from the environment of the pod, the namespace from the mount', async () => {
+describe('configuration', () => {
+  it("the host and port come from the pod's environment, and the namespace from the mount", async () => {
     vi.stubEnv('KUBERNETES_SERVICE_HOST', '127.0.0.1')
     vi.stubEnv('KUBERNETES_SERVICE_PORT', String(server.port))
-    const api = inClusterLeases({ folder: pod.folder })
+
+    const api = inClusterLeases({ folder: sharedPod.folder })
+
     expect(api.namespace).toBe(namespace)
-    await expect(api.readNamespacedLease({ name: fresh(), namespace })).rejects.toMatchObject({ code: 404 })
+    // A 404 shows that the request reached the server and was authorized.
+    await expect(api.readNamespacedLease({ name: uniqueKey(), namespace })).rejects.toMatchObject({ code: 404 })
     api.close()
   })
 
-  it.each(['::1', '[::1]'])('an IPv6 address (%s)', async (host) => {
-    const six = await KubernetesProxy.start(server, '::1')
-    const other = mountServiceAccount(six, jobs, { host })
-    expect(await acquire(other)).toMatchObject({ is: 'granted' })
-    other.remove()
-    await six.stop()
+  it.each(['::1', '[::1]'])('the client connects to the IPv6 host %s', async (host) => {
+    const ipv6Proxy = await KubernetesProxy.start(server, '::1')
+    const pod = mountServiceAccount(ipv6Proxy, jobsNamespace, { host })
+
+    expect(await acquire(pod)).toMatchObject({ is: 'granted' })
+
+    pod.remove()
+    await ipv6Proxy.stop()
   })
 
-  it('outside of a cluster it says so', () => {
+  it('outside a cluster, the error names the missing variable, file or option', () => {
+    const { folder } = sharedPod
     vi.stubEnv('KUBERNETES_SERVICE_HOST', undefined)
     vi.stubEnv('KUBERNETES_SERVICE_PORT', undefined)
-    expect(() => inClusterLeases({ folder: pod.folder })).toThrow(
+    expect(() => inClusterLeases({ folder })).toThrow(
       /^KUBERNETES_SERVICE_HOST must be set, as it is in every pod: outside a cluster, use @kubernetes\/client-node/,
     )
+
     vi.stubEnv('KUBERNETES_SERVICE_HOST', '127.0.0.1')
-    expect(() => inClusterLeases({ folder: pod.folder })).toThrow(/^KUBERNETES_SERVICE_PORT must be a port/)
+    expect(() => inClusterLeases({ folder })).toThrow(/^KUBERNETES_SERVICE_PORT must be a port/)
+
     vi.stubEnv('KUBERNETES_SERVICE_PORT', '443')
     expect(() => inClusterLeases({ folder: '/nowhere' })).toThrow(
       /^folder must contain the service account file "token".*automount/,
     )
-    // What was given is named as it was given.
-    expect(() => inClusterLeases({ folder: pod.folder, host: '' })).toThrow(/^host must be set/)
-    expect(() => inClusterLeases({ folder: pod.folder, host: 'h', port: 0 })).toThrow(/^port must be a port/)
+
+    // If the value came from an option, the error names that option instead of the variable.
+    expect(() => inClusterLeases({ folder, host: '' })).toThrow(/^host must be set/)
+    expect(() => inClusterLeases({ folder, host: 'h', port: 0 })).toThrow(/^port must be a port/)
   })
 
-  it.each(['token', 'ca.crt', 'namespace'] as const)('a mount without %s is refused', (file) => {
-    const bare = mountServiceAccount(server, jobs)
-    rmSync(join(bare.folder, file))
-    expect(() => inClusterLeases({ folder: bare.folder, host: '127.0.0.1', port: server.port })).toThrow(
+  it.each(['token', 'ca.crt', 'namespace'] as const)('a mount without the file %s is rejected', (file) => {
+    const pod = mountServiceAccount(server, jobsNamespace)
+    rmSync(join(pod.folder, file))
+
+    expect(() => inClusterLeases({ folder: pod.folder, host: '127.0.0.1', port: server.port })).toThrow(
       `must contain the service account file "${file}"`,
     )
-    bare.remove()
+    pod.remove()
   })
 })
 
-describe('the token', () => {
-  it('is read again when a minute is over, and at once when the server does not know it any more', async () => {
+describe('token rotation', () => {
+  it('the token file is reread after a minute, and immediately after a 401', async () => {
     const clock = new VirtualClock()
-    const [first, second] = [(await jobs.createAccount()).token, (await jobs.createAccount()).token]
-    const rotating = mountServiceAccount(proxy, { name: namespace, token: first }, { clock })
-    const seen = () => proxy.tokens.at(-1)
-    const look = () => rotating.api.readNamespacedLease({ name: 'x', namespace }).catch((error) => error)
-    await look()
-    rotating.write('token', second)
-    await look()
-    expect(seen()).toBe(first) // within the minute the file is left alone
-    await clock.advance(60_000)
-    await look()
-    expect(seen()).toBe(second)
+    const firstToken = (await jobsNamespace.createAccount()).token
+    const secondToken = (await jobsNamespace.createAccount()).token
+    const pod = mountServiceAccount(proxy, { name: namespace, token: firstToken }, { clock })
+    const lastSentToken = () => proxy.tokens.at(-1)
+    /** Returns the error, which is a 404 if the server accepted the token. */
+    const readMissingLease = () => pod.api.readNamespacedLease({ name: 'x', namespace }).catch((error) => error)
 
-    rotating.write('token', first)
-    proxy.revokedTokens.add(second) // 401 from now on
-    expect(await look()).toMatchObject({ code: 404 })
-    expect(seen()).toBe(first)
+    await readMissingLease()
+    pod.write('token', secondToken)
+    await readMissingLease()
+    expect(lastSentToken()).toBe(firstToken)
 
-    proxy.revokedTokens.add(first) // and nothing new in the mount
-    expect(await look()).toMatchObject({ code: 401 })
-    rotating.write('token', '') // a file that is just being written
-    expect(await look()).toMatchObject({ code: 401 })
-    rotating.remove()
+    await clock.advance(RELOAD_INTERVAL_MS)
+    await readMissingLease()
+    expect(lastSentToken()).toBe(secondToken)
+
+    // The token in use gets a 401, and the file has a valid one.
+    pod.write('token', firstToken)
+    proxy.revokedTokens.add(secondToken)
+    expect(await readMissingLease()).toMatchObject({ code: 404 })
+    expect(lastSentToken()).toBe(firstToken)
+
+    // The caller gets the 401 if the file has no new token, or is empty because it is being written.
+    proxy.revokedTokens.add(firstToken)
+    expect(await readMissingLease()).toMatchObject({ code: 401 })
+    pod.write('token', '')
+    expect(await readMissingLease()).toMatchObject({ code: 401 })
+    pod.remove()
   })
 
-  it('stays in use if the files of the mount are gone when they are read again', async () => {
+  it('the last token and CA certificate stay in use if their files have disappeared', async () => {
     const clock = new VirtualClock()
-    const emptied = mountServiceAccount(server, jobs, { clock })
-    for (const file of ['token', 'ca.crt']) rmSync(join(emptied.folder, file))
-    await clock.advance(60_000)
-    expect(await acquire(emptied)).toMatchObject({ is: 'granted' })
-    emptied.remove()
+    const pod = mountServiceAccount(server, jobsNamespace, { clock })
+
+    for (const file of ['token', 'ca.crt']) rmSync(join(pod.folder, file))
+    await clock.advance(RELOAD_INTERVAL_MS)
+
+    expect(await acquire(pod)).toMatchObject({ is: 'granted' })
+    pod.remove()
   })
 
-  it('a write that is refused for its token is made once, with the new one', async () => {
-    const rotating = mountServiceAccount(server, { name: namespace, token: 'old' })
-    rotating.write('token', jobs.token)
-    const key = fresh()
-    expect(await acquire(rotating, key)).toMatchObject({ is: 'granted' })
-    expect((await jobs.readLease(key))?.spec).toMatchObject({ leaseTransitions: 1 })
-    rotating.remove()
+  it('a write that gets a 401 is retried with the new token, and applied once', async () => {
+    const pod = mountServiceAccount(server, { name: namespace, token: 'old' })
+    pod.write('token', jobsNamespace.token)
+    const key = uniqueKey()
+
+    expect(await acquire(pod, key)).toMatchObject({ is: 'granted' })
+
+    expect((await jobsNamespace.readLease(key))?.spec).toMatchObject({ leaseTransitions: 1 })
+    pod.remove()
   })
 })
 
-describe('the server', () => {
-  it('the server is trusted only with a certificate of the mounted authority, which may rotate', async () => {
+describe('requests to the API server', () => {
+  it('the server is trusted only if the mounted CA, which may rotate, signed its certificate', async () => {
     const clock = new VirtualClock()
-    const stranger = selfSigned()
-    const other = mountServiceAccount(server, jobs, { clock })
-    other.write('ca.crt', stranger.cert)
-    await clock.advance(60_000)
-    const error = await acquire(other).catch((thrown) => thrown)
+    const unrelatedCa = selfSigned()
+    const pod = mountServiceAccount(server, jobsNamespace, { clock })
+
+    pod.write('ca.crt', unrelatedCa.cert)
+    await clock.advance(RELOAD_INTERVAL_MS)
+    const error = await acquire(pod).catch((thrown) => thrown)
     expect(error).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     expect(error.message).toMatch(/self-signed certificate/)
-    other.write('ca.crt', `${stranger.cert}\n${server.ca}`)
-    await clock.advance(60_000)
-    expect(await acquire(other)).toMatchObject({ is: 'granted' })
-    other.remove()
+
+    pod.write('ca.crt', `${unrelatedCa.cert}\n${server.ca}`)
+    await clock.advance(RELOAD_INTERVAL_MS)
+    expect(await acquire(pod)).toMatchObject({ is: 'granted' })
+    pod.remove()
   })
 
-  it('an unreachable server gives the outcome none', async () => {
-    const gone = await KubernetesProxy.start(server)
-    const other = mountServiceAccount(gone, jobs)
-    await gone.stop()
-    await expect(acquire(other)).rejects.toMatchObject({
+  it('calls to an unreachable server fail with the outcome none', async () => {
+    const stoppedProxy = await KubernetesProxy.start(server)
+    const pod = mountServiceAccount(stoppedProxy, jobsNamespace)
+    await stoppedProxy.stop()
+
+    await expect(acquire(pod)).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/got no response/),
     })
-    const created = { ...openOn(other) }
-    await expect(created.withdraw(fresh(), 'claim')).rejects.toMatchObject({ outcome: 'none' })
-    other.remove()
+    const store = { ...createStore(pod) }
+    await expect(store.withdraw(uniqueKey(), 'claim')).rejects.toMatchObject({ outcome: 'none' })
+    pod.remove()
   })
 
-  it('its refusals arrive with status and Retry-After', async () => {
-    const key = fresh()
+  it('an error response reaches the store with its status and Retry-After header', async () => {
+    const key = uniqueKey()
     proxy.injectFault({
       verb: 'create',
       is: 'refuse',
       refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 },
     })
-    expect(await acquire(pod, key)).toMatchObject({ is: 'granted' })
-    const bare = mountServiceAccount(server, { name: namespace, token: (await server.namespace()).token }) // Its Role is elsewhere.
-    await expect(acquire(bare)).rejects.toThrow(/permission to get leases is missing[\s\S]*kind: Role/)
-    bare.remove()
+    expect(await acquire(sharedPod, key)).toMatchObject({ is: 'granted' })
+
+    // This account gets a 403, because its Role is in another namespace.
+    const forbiddenPod = mountServiceAccount(server, { name: namespace, token: (await server.namespace()).token })
+    await expect(acquire(forbiddenPod)).rejects.toThrow(/permission to get leases is missing[\s\S]*kind: Role/)
+    forbiddenPod.remove()
   })
 
-  it('that never answers is given up with the call, and the connection with it', async () => {
-    const key = fresh()
-    await acquire(pod, key)
+  it("a request without a response fails at the call's timeout, and its connection is closed", async () => {
+    const key = uniqueKey()
+    await acquire(sharedPod, key)
     proxy.injectFault({ verb: 'get', is: 'hang' })
-    const before = proxy.connections
-    await expect(openOn(pod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(/no response within \d{1,3} ms/)
-    await waitUntil('it is closed', () => proxy.connections < before || proxy.connections === 0)
+    const connectionsBefore = proxy.connections
+
+    await expect(createStore(sharedPod).inspect(key, { timeoutMs: 300 })).rejects.toThrow(
+      /no response within \d{1,3} ms/,
+    )
+
+    await waitUntil('the connection to close', () => proxy.connections < connectionsBefore || proxy.connections === 0)
   })
 
-  it('a connection that was closed while it was idle is no failure of a read, nor of a write that is read back', async () => {
-    const key = fresh()
-    const store = openOn(pod)
-    const mine = { key, claim: 'claim', holder: 'pod', ttlMs: 60_000 }
-    await store.acquire(mine)
+  it('if a reused connection turns out to be closed, a read is retried once and a write is read back', async () => {
+    const key = uniqueKey()
+    const store = createStore(sharedPod)
+    const request = { key, claim: 'claim', holder: 'pod', ttlMs: 60_000 }
+    await store.acquire(request)
+
     proxy.injectFault({ verb: 'get', is: 'lost' })
     expect(await store.inspect(key)).toMatchObject({ state: 'held' })
+
     proxy.injectFault({ verb: 'update', is: 'lost' })
-    expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-    proxy.injectFault({ verb: 'get', is: 'lost', times: 2 }) // that is more than a connection
+    expect(await store.renew([request])).toMatchObject([{ is: 'renewed' }])
+
+    // One closed idle connection cannot explain two failures in a row.
+    proxy.injectFault({ verb: 'get', is: 'lost', times: 2 })
     await expect(store.inspect(key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
   it('after an overdue response, the next request avoids the idle connections, which may be half-open too', async () => {
-    const [address, clock] = [await ServerProxy.start(server), new VirtualClock()]
-    const { api, remove } = mountServiceAccount(server, jobs, { port: address.port, clock })
-    onTestFinished(() => address.stop().finally(remove))
+    const tcpProxy = await ServerProxy.start(server)
+    const clock = new VirtualClock()
+    const { api, remove } = mountServiceAccount(server, jobsNamespace, { port: tcpProxy.port, clock })
+    onTestFinished(() => tcpProxy.stop().finally(remove))
     const list = () => api.listNamespacedLease({ namespace, limit: 1 })
-    await Promise.all([list(), list(), list()])
-    address.silence()
+    await Promise.all([list(), list(), list()]) // leaves three idle connections
+
+    tcpProxy.silence()
     list().catch(() => {})
-    await clock.advance(1_500)
+    await clock.advance(1_500) // The response is now overdue.
+
     await expect(list()).resolves.toHaveProperty('items')
   })
 
-  it('lists page by page', async () => {
-    const keys = Array.from({ length: 7 }, fresh)
-    for (const name of keys) await pod.api.createNamespacedLease({ namespace, body: { metadata: { name }, spec: {} } })
-    const found: string[] = []
-    let next: string | undefined
+  it('a list with a limit returns all Leases, page by page', async () => {
+    const keys = Array.from({ length: 7 }, uniqueKey)
+    for (const name of keys)
+      await sharedPod.api.createNamespacedLease({ namespace, body: { metadata: { name }, spec: {} } })
+
+    const listedNames: string[] = []
+    let continueToken: string | undefined
     do {
-      const page = await pod.api.listNamespacedLease({
+      const page = await sharedPod.api.listNamespacedLease({
         namespace,
         limit: 3,
-        ...(next === undefined ? {} : { _continue: next }),
+        ...(continueToken === undefined ? {} : { _continue: continueToken }),
       })
       expect(page.items.length).toBeLessThanOrEqual(3)
-      found.push(...page.items.map(({ metadata }) => metadata?.name ?? ''))
-      next = page.metadata?._continue
-    } while (next !== undefined)
-    expect(found).toEqual(expect.arrayContaining(keys))
+      listedNames.push(...page.items.map(({ metadata }) => metadata?.name ?? ''))
+      continueToken = page.metadata?._continue
+    } while (continueToken !== undefined)
+
+    expect(listedNames).toEqual(expect.arrayContaining(keys))
   })
 
-  it('a watch reports its end: without an error if the server ends it, and with the status if it is refused', async () => {
-    const endOfWatch = ({ api }: MountedServiceAccount) =>
+  it('a watch ends without an error if the server closes it, and with the status if the server rejects it', async () => {
+    const watchUntilEnd = ({ api }: MountedServiceAccount) =>
       new Promise((done) =>
         api.watch(`/apis/coordination.k8s.io/v1/namespaces/${namespace}/leases`, {}, () => {}, done),
       )
-    const ending = endOfWatch(pod)
-    await waitUntil('the watch', () => proxy.watches === 1)
+
+    const watchError = watchUntilEnd(sharedPod)
+    await waitUntil('the watch to open', () => proxy.watches === 1)
     proxy.endWatches()
-    expect(await ending).toBeNull()
-    await waitUntil('no watch', () => proxy.watches === 0)
-    const stranger = mountServiceAccount(server, { name: namespace, token: 'unknown' })
-    expect(await endOfWatch(stranger)).toMatchObject({ code: 401 })
-    stranger.remove()
+    expect(await watchError).toBeNull()
+    await waitUntil('the watch to close', () => proxy.watches === 0)
+
+    const unknownPod = mountServiceAccount(server, { name: namespace, token: 'unknown' })
+    expect(await watchUntilEnd(unknownPod)).toMatchObject({ code: 401 })
+    unknownPod.remove()
   })
 
-  it('wakes a waiter by its watch', async () => {
-    const store = openOn(pod)
-    const key = fresh()
-    const first = { key, claim: 'first', holder: 'pod', ttlMs: 60_000 }
-    await store.acquire(first)
-    const leases = createLeases({ store: openOn(pod) })
-    const got = leases.acquire(key, { waitMs: 30_000, retry: () => 25_000 })
-    await waitUntil('the watch', () => proxy.watches === 1)
-    await store.release({ ...first, token: 0 })
-    await (await got).release()
+  it("a release wakes a waiter through the client's watch", async () => {
+    const holderStore = createStore(sharedPod)
+    const key = uniqueKey()
+    const holderRequest = { key, claim: 'first', holder: 'pod', ttlMs: 60_000 }
+    await holderStore.acquire(holderRequest)
+
+    const leases = createLeases({ store: createStore(sharedPod) })
+    const waiting = leases.acquire(key, { waitMs: 30_000, retry: () => 25_000 })
+    await waitUntil('the watch to open', () => proxy.watches === 1)
+    await holderStore.release({ ...holderRequest, token: 0 })
+
+    await (await waiting).release()
     await leases.close()
-    await waitUntil('no watch', () => proxy.watches === 0)
+    await waitUntil('the watch to close', () => proxy.watches === 0)
   })
 })
 
-it("the store tells the API server's time, whether the key has a Lease or not", async () => {
-  const key = fresh()
-  await acquire(pod, key)
-  for (const asked of [key, fresh()]) {
+it("timeMs returns the API server's time, whether or not the key has a Lease", async () => {
+  const heldKey = uniqueKey()
+  await acquire(sharedPod, heldKey)
+
+  for (const key of [heldKey, uniqueKey()]) {
     const beforeMs = Date.now()
-    const timeMs = await openOn(pod).timeMs?.(asked)
+    const timeMs = await createStore(sharedPod).timeMs?.(key)
+
+    // The time comes from the Date header, which has whole seconds.
     expect(timeMs).toBeGreaterThan(beforeMs - 1_100)
     expect(timeMs).toBeLessThanOrEqual(Date.now())
   }
 })
 
-it('without its watch the right to get, create and update is enough', async () => {
-  const { token } = await jobs.createAccount(['get', 'create', 'update'])
-  const few = mountServiceAccount(proxy, { name: namespace, token })
-  const from = proxy.requests.length
-  const store = kubernetesStore(few.api, { namespace, watch: false })
+it('with watch: false, the permissions to get, create and update are enough to hold and to wait', async () => {
+  const { token } = await jobsNamespace.createAccount(['get', 'create', 'update'])
+  const pod = mountServiceAccount(proxy, { name: namespace, token })
+  const requestsBefore = proxy.requests.length
+  const store = kubernetesStore(pod.api, { namespace, watch: false })
   expect(store.capabilities.wakeUp).toBe('poll')
-  const leases = createLeases({ store })
-  const key = fresh()
-  await leases.hold(key, async () => {
-    const waiting = createLeases({
-      store: kubernetesStore(few.api, { namespace, watch: false }),
+
+  const holder = createLeases({ store })
+  const key = uniqueKey()
+  await holder.hold(key, async () => {
+    const waiter = createLeases({
+      store: kubernetesStore(pod.api, { namespace, watch: false }),
       waitMs: 500,
     })
-    await expect(waiting.acquire(key)).rejects.toMatchObject({ code: 'LEASE_HELD' })
-    await waiting.close()
+    await expect(waiter.acquire(key)).rejects.toMatchObject({ code: 'LEASE_HELD' })
+    await waiter.close()
   })
-  await leases.close()
-  expect(proxy.requests.slice(from).filter((one) => /^(watch|list)/.test(one))).toEqual([])
-  few.remove()
+  await holder.close()
+
+  expect(proxy.requests.slice(requestsBefore).filter((request) => /^(watch|list)/.test(request))).toEqual([])
+  pod.remove()
 })
 
 it('the client does not keep the process alive after the release (G9)', async () => {
@@ -297,29 +350,35 @@ it('the client does not keep the process alive after the release (G9)', async ()
     import { createLeases } from 'holdfast'
     import { kubernetesStore } from 'holdfast/kubernetes'
     import { inClusterLeases } from 'holdfast/kubernetes/in-cluster'
-    const api = inClusterLeases({ folder: ${JSON.stringify(pod.folder)}, host: '127.0.0.1', port: ${server.port} })
+    const api = inClusterLeases({ folder: ${JSON.stringify(sharedPod.folder)}, host: '127.0.0.1', port: ${server.port} })
     const leases = createLeases({ store: kubernetesStore(api, { namespace: api.namespace }) })
-    await leases.hold(${JSON.stringify(fresh())}, async ({ token }) => console.log(token))`
+    await leases.hold(${JSON.stringify(uniqueKey())}, async ({ token }) => console.log(token))`
+
   const child = execFile(process.execPath, ['--input-type=module', '--eval', program], {
     cwd: fileURLToPath(new URL('../..', import.meta.url)),
   })
-  let said = ''
+  let printedToken = ''
   child.stdout?.on('data', (text) => {
-    said += text
+    printedToken += text
   })
-  const [code] = await once(child, 'close')
-  expect([code, Number(said) > 0]).toEqual([0, true])
+  const [exitCode] = await once(child, 'close')
+
+  expect(exitCode).toBe(0)
+  expect(Number(printedToken)).toBeGreaterThan(0)
 })
 
+// This test is slow, because the first grant of each key takes a second.
 it('after many keys and waits, the API server holds few connections and watches', async () => {
-  const [counting, account] = [await KubernetesProxy.start(server), await server.namespace()]
-  onTestFinished(() => counting.stop())
+  const ownProxy = await KubernetesProxy.start(server)
+  const ownNamespace = await server.namespace()
+  onTestFinished(() => ownProxy.stop())
+
   await expectBoundedResources({
     createStore() {
-      const own = mountServiceAccount(counting, account)
-      onTestFinished(() => own.remove())
-      return openOn(own)
+      const pod = mountServiceAccount(ownProxy, ownNamespace)
+      onTestFinished(() => pod.remove())
+      return createStore(pod)
     },
-    countResources: () => ({ connections: counting.connections, watches: counting.watches }),
+    countResources: () => ({ connections: ownProxy.connections, watches: ownProxy.watches }),
   })
-}) // The first grant of each key takes a second.
+})

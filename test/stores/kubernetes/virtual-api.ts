@@ -1,4 +1,4 @@
-// Lease objects a few ms away, in virtual time, for tests in which instants matter.
+// An in-memory Lease API that runs in virtual time, for tests that depend on exact timing.
 import type { Clock } from '../../../src/core/clock.js'
 import type { KubernetesLeases } from '../../../src/stores/kubernetes/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
@@ -6,7 +6,7 @@ import { LeaseObjects } from '../../../src/testing/lease-objects.js'
 
 export const ROUND_TRIP_MS = 5
 
-/** What is answered with this status: all, or one verb. */
+/** While `code` is set, requests fail with that HTTP status: all requests, or only those with `verb`. */
 export interface ForcedError {
   code?: number | undefined
   verb?: 'get' | 'create' | 'update'
@@ -15,26 +15,33 @@ export interface ForcedError {
 export function createVirtualApi() {
   const clock = new VirtualClock()
   const objects = new LeaseObjects(() => clock.wallMs())
-  const refuse: ForcedError = {}
+  const forcedError: ForcedError = {}
+  /** The verb of every request so far. */
   const requests: string[] = []
-  /** How late a successful answer arrives. */
+  /** Delays each successful response, after its request has been applied. */
   const delay = { afterMs: 0 }
-  const later = async <T>(verb: NonNullable<ForcedError['verb']>, answer: () => T): Promise<T> => {
+
+  const handleRequest = async <T>(verb: NonNullable<ForcedError['verb']>, apply: () => T): Promise<T> => {
     requests.push(verb)
     await new Promise<void>((resolve) => clock.setTimer(ROUND_TRIP_MS, resolve))
-    if (refuse.code !== undefined && (refuse.verb ?? verb) === verb)
-      throw Object.assign(new Error(`HTTP ${refuse.code}`), { code: refuse.code, body: '{"message":"forbidden"}' })
-    const answered = answer()
+    if (forcedError.code !== undefined && (forcedError.verb ?? verb) === verb)
+      throw Object.assign(new Error(`HTTP ${forcedError.code}`), {
+        code: forcedError.code,
+        body: '{"message":"forbidden"}',
+      })
+
+    const response = apply()
     if (delay.afterMs > 0) await new Promise<void>((resolve) => clock.setTimer(delay.afterMs, resolve))
-    return answered
+    return response
   }
+
   const api: KubernetesLeases = {
-    readNamespacedLease: ({ name }) => later('get', () => objects.read(name)),
-    createNamespacedLease: ({ body }) => later('create', () => objects.create(body)),
-    replaceNamespacedLease: ({ name, body }) => later('update', () => objects.replace(name, body)),
+    readNamespacedLease: ({ name }) => handleRequest('get', () => objects.read(name)),
+    createNamespacedLease: ({ body }) => handleRequest('create', () => objects.create(body)),
+    replaceNamespacedLease: ({ name, body }) => handleRequest('update', () => objects.replace(name, body)),
     listNamespacedLease: async () => ({ items: [] }),
   }
-  return { clock, objects, api, refuse, requests, delay }
+  return { clock, objects, api, forcedError, requests, delay }
 }
 
 /** The clock of a machine whose time of day is wrong. `aheadMs` may change at any time. */

@@ -1,4 +1,4 @@
-// What the tests of the NATS store share: a server, connections to it, straight or through a proxy, and buckets.
+// Shared setup for the tests of the NATS store: a server, direct and proxied connections to it, and buckets.
 import { Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { type NatsKv, type NatsStore, natsStore } from '../../../src/stores/nats/index.js'
@@ -6,50 +6,51 @@ import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import { ServerProxy } from '../../servers/address.js'
 import { NatsServer } from '../../servers/nats.js'
 
-/** What a store asks of a bucket. */
+/** The requests that a store has sent to a bucket. */
 export interface RequestCounts {
   reads: number
   writes: number
-  /** The most writes that were under way at once. */
+  /** The most writes that were in flight at the same time. */
   maxConcurrentWrites: number
 }
 
-/** A bucket that counts what it is asked. */
-export function countRequests(bucket: NatsKv): { kv: NatsKv; asked: RequestCounts } {
-  const asked: RequestCounts = { reads: 0, writes: 0, maxConcurrentWrites: 0 }
-  let underWay = 0
+/** Wraps a bucket to count its reads and writes. */
+export function countRequests(bucket: NatsKv): { kv: NatsKv; counts: RequestCounts } {
+  const counts: RequestCounts = { reads: 0, writes: 0, maxConcurrentWrites: 0 }
+  let writesInFlight = 0
   const kv: NatsKv = {
     get(key) {
-      asked.reads++
+      counts.reads++
       return bucket.get(key)
     },
     put(key, data, options) {
-      asked.writes++
-      asked.maxConcurrentWrites = Math.max(asked.maxConcurrentWrites, ++underWay)
-      return bucket.put(key, data, options).finally(() => underWay--)
+      counts.writes++
+      counts.maxConcurrentWrites = Math.max(counts.maxConcurrentWrites, ++writesInFlight)
+      return bucket.put(key, data, options).finally(() => writesInFlight--)
     },
     delete: (key, options) => bucket.delete(key, options),
     keys: () => bucket.keys(),
     watch: (options) => bucket.watch(options),
     status: () => bucket.status(),
   }
-  return { kv, asked }
+  return { kv, counts }
 }
 
-/** An address of `server`. Between `revoke` and `restore`, it leads to a server that refuses the login. */
+/** Starts a proxy for `server`. Between `revoke` and `restore`, it leads to a server that rejects authentication. */
 export async function startRevocableLogin(server: NatsServer, defer: (cleanUp: () => Promise<void>) => void) {
-  const refusing = await NatsServer.start('authorization { user: other, password: other }')
-  defer(() => refusing.stop())
-  const address = await ServerProxy.start(server)
-  defer(() => address.stop())
+  const rejectingServer = await NatsServer.start('authorization { user: other, password: other }')
+  defer(() => rejectingServer.stop())
+  const proxy = await ServerProxy.start(server)
+  defer(() => proxy.stop())
+
   return {
-    port: address.port,
+    port: proxy.port,
     revoke() {
-      address.moveTo(refusing)
-      address.silence()
-      address.closeHalfOpen()
+      proxy.moveTo(rejectingServer)
+      proxy.silence()
+      proxy.closeHalfOpen()
     },
-    restore: () => address.moveTo(server),
+    restore: () => proxy.moveTo(server),
   }
 }
 
@@ -76,7 +77,7 @@ export class NatsFixture {
     return connection
   }
 
-  /** A bucket, by a connection of its own. */
+  /** Creates or opens a bucket, on a new connection. Pass a proxy's port to connect through that proxy. */
   async createBucket(name: string, options: object = {}, port = this.server.port) {
     return await new Kvm(await this.connect(port)).create(name, options)
   }

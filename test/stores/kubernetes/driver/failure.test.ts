@@ -1,9 +1,11 @@
-// The outcome of a write that ends with a socket error, in the forms in which the two clients report it.
+// How a failed write to the API server becomes a StoreError: its outcome after a socket error, and its message.
 import { expect, it } from 'vitest'
 import { toStoreError } from '../../../../src/stores/kubernetes/driver/failure.js'
 
-const byNode = (syscall: string, code: string) => Object.assign(new Error(`${syscall} ${code}`), { code, syscall })
-const byClientNode = (syscall: string, code: string) =>
+const createNodeError = (syscall: string, code: string) =>
+  Object.assign(new Error(`${syscall} ${code}`), { code, syscall })
+/** @kubernetes/client-node drops the `syscall` field, so only the message names the system call. */
+const createOfficialClientError = (syscall: string, code: string) =>
   Object.assign(new Error(`request to https://127.0.0.1/ failed, reason: ${syscall} ${code}`), { code })
 
 it.each([
@@ -14,7 +16,7 @@ it.each([
   ['write', 'ENETUNREACH', 'unknown'],
   ['read', 'ECONNRESET', 'unknown'],
 ])('a write to Kubernetes that fails with %s %s has the outcome %s', (syscall, code, outcome) => {
-  for (const error of [byNode(syscall, code), byClientNode(syscall, code)])
+  for (const error of [createNodeError(syscall, code), createOfficialClientError(syscall, code)])
     expect(toStoreError(error, { verb: 'update', namespace: 'jobs', name: 'k' })).toMatchObject({ outcome })
 })
 
@@ -31,7 +33,9 @@ it.each([
   ],
 ])(
   'the error for status %i gives the reason, and at most 500 characters of a body that is not JSON',
-  (code, body, text) => {
-    expect(toStoreError({ code, body }, { verb: 'update', namespace: 'jobs', name: 'k' }).message).toContain(text)
+  (code, body, expectedText) => {
+    expect(toStoreError({ code, body }, { verb: 'update', namespace: 'jobs', name: 'k' }).message).toContain(
+      expectedText,
+    )
   },
 )

@@ -1,4 +1,4 @@
-// The Kubernetes store under the conformance suite, through @kubernetes/client-node.
+// Runs the conformance suite on the Kubernetes store, through @kubernetes/client-node.
 import { Agent } from 'node:https'
 import { afterAll } from 'vitest'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
@@ -9,7 +9,7 @@ import { defineConformanceTests } from '../conformance.js'
 
 let agent: Agent | undefined
 
-// The store decides an expiry in the same way with either client, so only the soak waits for each expiry twice.
+// Expiry works the same with either client, and conformance.test.ts covers it. Only the soak repeats those slow cases.
 const cases = process.env.HOLDFAST_SOAK === '1' ? extendedConformance : casesWithoutExpiry
 
 defineConformanceTests(

@@ -1,4 +1,4 @@
-// The Kubernetes store under the whole suite, through the service account that is mounted into a pod.
+// Runs the whole conformance suite on the Kubernetes store, through the in-cluster client.
 import { afterAll } from 'vitest'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { defineConformanceTests } from '../conformance.js'

@@ -1,20 +1,21 @@
-// An elector that decides as client-go's, driven by hand: what shares a Lease with Holdfast in clusters. Written after
-// `tryAcquireOrRenew` and `release` of tools/leaderelection/leaderelection.go, and `LeaseLock` of
-// tools/leaderelection/resourcelock/leaselock.go, in kubernetes/client-go. Its rules changed with these versions, and
-// `CLIENT_GO` has one of each kind:
-//   0.17  compares the record as JSON, in which times are whole seconds (metav1.Time); before that every digit
-//   0.27  waits for the `leaseDurationSeconds` that stand in the Lease; before that for its own duration
-//   0.30  renews over what it wrote last, without reading it first
+// Simulates the leader elector of client-go, which may share a Lease with Holdfast in a cluster. It has no loop, so the
+// test makes each attempt. It follows `tryAcquireOrRenew` and `release` in tools/leaderelection/leaderelection.go, and
+// `LeaseLock` in tools/leaderelection/resourcelock/leaselock.go, of kubernetes/client-go.
+//
+// The rules of client-go changed in these versions:
+//   0.17  compares records as JSON, in which times are whole seconds (metav1.Time). Earlier versions use every digit.
+//   0.27  waits for the Lease's `leaseDurationSeconds`. Earlier versions wait for their own duration.
+//   0.30  renews on top of its last write, without reading the Lease first.
 import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import type { KubernetesLease, KubernetesLeaseSpec, KubernetesLeases } from '../../../../src/stores/kubernetes/index.js'
 import { fromMicroTime, toMicroTime } from '../../../../src/stores/kubernetes/leases/micro-time.js'
 
-/** Versions of client-go, one of each set of rules; the numbers are those of Kubernetes 1.x. */
+/** One minor version of client-go for each set of rules. The numbers match those of Kubernetes 1.x. */
 export const CLIENT_GO_VERSIONS = [16, 26, 29, 35] as const
 
 export interface ElectorOptions {
   readonly identity: string
-  /** LeaseDuration. */
+  /** client-go's LeaseDuration. */
   readonly seconds: number
   /** The version of client-go: 35 is 0.35. Default: the newest. */
   readonly version?: (typeof CLIENT_GO_VERSIONS)[number]
@@ -27,86 +28,93 @@ type LeaseLock = Pick<KubernetesLeases, 'readNamespacedLease' | 'createNamespace
 
 export class Elector {
   readonly #api: LeaseLock
-  readonly #at: { name: string; namespace: string }
+  readonly #leaseId: { name: string; namespace: string }
   readonly #options: ElectorOptions
   readonly #version: number
   readonly #clock: Clock
-  /** The Lease as it was last read or written, and what it said of the election. */
+  /** The Lease as it was last read or written. */
   #lease: KubernetesLease | undefined
+  /** The election record that was last observed, its comparable form, and when it last changed. */
   #observed: KubernetesLeaseSpec = {}
   #observedRaw = ''
-  #observedMs = 0
+  #observedAtMs = 0
 
   constructor(api: LeaseLock, name: string, options: ElectorOptions) {
     this.#api = api
-    this.#at = { name, namespace: options.namespace ?? 'default' }
+    this.#leaseId = { name, namespace: options.namespace ?? 'default' }
     this.#options = options
     this.#version = options.version ?? Math.max(...CLIENT_GO_VERSIONS)
     this.#clock = options.clock ?? systemClock
   }
 
-  /** One turn, which client-go takes every RetryPeriod: whether it leads. */
+  /** Makes one attempt, as client-go does every RetryPeriod. Returns whether this elector is the leader. */
   async tryAcquireOrRenew(): Promise<boolean> {
     const nowMs = this.#clock.monoMs()
     const { identity, seconds } = this.#options
     const now = this.#now()
-    const mine = { holderIdentity: identity, leaseDurationSeconds: seconds, acquireTime: now, renewTime: now }
-    const renewed = ({ acquireTime, leaseTransitions = 0 }: KubernetesLeaseSpec) => ({
-      ...mine,
+    const ownSpec = { holderIdentity: identity, leaseDurationSeconds: seconds, acquireTime: now, renewTime: now }
+    const toRenewedSpec = ({ acquireTime, leaseTransitions = 0 }: KubernetesLeaseSpec) => ({
+      ...ownSpec,
       acquireTime,
       leaseTransitions,
     })
-    const isFast = this.#version >= 30 && this.#leads && this.#isValid(nowMs)
-    if (isFast && (await this.#replace(renewed(this.#observed)))) return true
+
+    const canSkipRead = this.#version >= 30 && this.#isLeader && this.#isLeaseValid(nowMs)
+    if (canSkipRead && (await this.#replace(toRenewedSpec(this.#observed)))) return true
+
     try {
-      this.#lease = await this.#api.readNamespacedLease(this.#at)
+      this.#lease = await this.#api.readNamespacedLease(this.#leaseId)
     } catch (error) {
       if ((error as { code?: unknown }).code !== 404) return false
-      return this.#create({ ...mine, leaseTransitions: 0 })
+      return this.#create({ ...ownSpec, leaseTransitions: 0 })
     }
-    const found = this.#lease.spec ?? {}
-    const raw = this.#rawOf(found)
+
+    const storedSpec = this.#lease.spec ?? {}
+    const raw = this.#toRawRecord(storedSpec)
     if (raw !== this.#observedRaw) {
-      this.#observe(found)
+      this.#observe(storedSpec)
       this.#observedRaw = raw
     }
-    if ((found.holderIdentity ?? '') !== '' && this.#isValid(nowMs) && !this.#leads) return false
+
+    if ((storedSpec.holderIdentity ?? '') !== '' && this.#isLeaseValid(nowMs) && !this.#isLeader) return false
     return this.#replace(
-      this.#leads ? renewed(found) : { ...mine, leaseTransitions: (found.leaseTransitions ?? 0) + 1 },
+      this.#isLeader
+        ? toRenewedSpec(storedSpec)
+        : { ...ownSpec, leaseTransitions: (storedSpec.leaseTransitions ?? 0) + 1 },
     )
   }
 
   /** Releases the Lease, as with ReleaseOnCancel. */
   async release(): Promise<void> {
-    this.#lease = await this.#api.readNamespacedLease(this.#at)
+    this.#lease = await this.#api.readNamespacedLease(this.#leaseId)
     const now = this.#now()
     const { leaseTransitions = 0 } = this.#lease.spec ?? {}
     const spec = { holderIdentity: '', leaseDurationSeconds: 1, acquireTime: now, renewTime: now, leaseTransitions }
-    if (this.#leads && !(await this.#replace(spec))) throw new Error('the Lease could not be released')
+    if (this.#isLeader && !(await this.#replace(spec))) throw new Error('the Lease could not be released')
   }
 
-  get #leads(): boolean {
+  get #isLeader(): boolean {
     return this.#observed.holderIdentity === this.#options.identity
   }
 
-  #isValid(nowMs: number): boolean {
+  #isLeaseValid(nowMs: number): boolean {
     const seconds = this.#version >= 27 ? (this.#observed.leaseDurationSeconds ?? 0) : this.#options.seconds
-    return this.#observedMs + seconds * 1_000 > nowMs
+    return this.#observedAtMs + seconds * 1_000 > nowMs
   }
 
-  /** What two records are compared by. */
-  #rawOf(spec: KubernetesLeaseSpec): string {
-    const timeOf = (time: unknown) => {
+  /** Returns the string that client-go compares to detect a change of the record. */
+  #toRawRecord(spec: KubernetesLeaseSpec): string {
+    const formatTime = (time: unknown) => {
       const us = fromMicroTime(time)
       if (us !== undefined) return toMicroTime(this.#version < 17 ? us : Math.floor(us / 1e6) * 1e6)
-      if (this.#version < 17) throw new Error('panic: nil pointer dereference') // it reads the time behind the pointer
+      if (this.#version < 17) throw new Error('panic: nil pointer dereference') // on a missing time
       return null
     }
     return JSON.stringify([
       spec.holderIdentity ?? '',
       spec.leaseDurationSeconds ?? 0,
-      timeOf(spec.acquireTime),
-      timeOf(spec.renewTime),
+      formatTime(spec.acquireTime),
+      formatTime(spec.renewTime),
       spec.leaseTransitions ?? 0,
     ])
   }
@@ -117,21 +125,23 @@ export class Elector {
 
   #observe(spec: KubernetesLeaseSpec): void {
     this.#observed = spec
-    this.#observedMs = this.#clock.monoMs()
+    this.#observedAtMs = this.#clock.monoMs()
   }
 
   #create(spec: KubernetesLeaseSpec): Promise<boolean> {
-    const { name, namespace } = this.#at
+    const { name, namespace } = this.#leaseId
     return this.#write(spec, () =>
       this.#api.createNamespacedLease({ namespace, body: { metadata: { name, namespace }, spec } }),
     )
   }
 
   #replace(spec: KubernetesLeaseSpec): Promise<boolean> {
-    return this.#write(spec, () => this.#api.replaceNamespacedLease({ ...this.#at, body: { ...this.#lease, spec } }))
+    return this.#write(spec, () =>
+      this.#api.replaceNamespacedLease({ ...this.#leaseId, body: { ...this.#lease, spec } }),
+    )
   }
 
-  /** Any error is a turn that has failed. */
+  /** Any error counts as a failed attempt. */
   async #write(spec: KubernetesLeaseSpec, send: () => Promise<KubernetesLease>): Promise<boolean> {
     try {
       this.#lease = await send()

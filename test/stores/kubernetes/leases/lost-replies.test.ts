@@ -1,4 +1,9 @@
-// Every operation is applied while its response is lost, in each way that an API server or a network can lose it.
+// Each store operation must take effect once and report its result, even if the response is lost. A proxy loses it in
+// each way that an API server or a network can:
+//   applied  The request is applied, and the client gets a 504.
+//   late     The client gets a 504, and the test delivers the request afterwards.
+//   lost     The request is applied, and the connection breaks.
+//   hang     The request is applied, and the client gets no response.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { systemRandom } from '../../../../src/core/random.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
@@ -12,169 +17,195 @@ import { createOfficialClient } from '../client-node.js'
 
 let server: KubernetesServer
 let proxy: KubernetesProxy
-let jobs: KubernetesNamespace
+let namespace: KubernetesNamespace
 let client: ReturnType<typeof createOfficialClient>
 beforeAll(async () => {
   server = await KubernetesServer.start()
   proxy = await KubernetesProxy.start(server)
-  jobs = await server.namespace()
-  client = createOfficialClient(proxy, jobs.token)
-  // The first grant of a new name takes its time: of all at once.
-  pool.push(...(await Promise.all(Array.from({ length: 40 }, make))))
+  namespace = await server.namespace()
+  client = createOfficialClient(proxy, namespace.token)
+  // The first grant of a key takes a second, so the Leases of all tests are acquired concurrently.
+  unusedLeases.push(...(await Promise.all(Array.from({ length: 40 }, createHeldLease))))
 })
 afterAll(async () => {
   await proxy?.stop()
   await server?.stop()
 })
 
-const open = (clock?: VirtualClock): LeaseStore =>
-  kubernetesStore(client.api, { namespace: jobs.name, ...(clock === undefined ? {} : { clock }) })
+const createStore = (clock?: VirtualClock): LeaseStore =>
+  kubernetesStore(client.api, { namespace: namespace.name, ...(clock === undefined ? {} : { clock }) })
 
-let keys = 0
-const versionOf = async (key: string) => (await jobs.readLease(key))?.metadata?.resourceVersion
+let keyCount = 0
+const readVersion = async (key: string) => (await namespace.readLease(key))?.metadata?.resourceVersion
 
-/** A Lease that one claim holds, and the next waits for. */
-async function make() {
-  const key = `lost-${++keys}`
-  const [mine, next] = [0, 1].map(() => ({ key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 600_000 }))
-  if (mine === undefined || next === undefined) throw new Error('two claims')
-  const far = open()
-  const { token } = (await far.acquire(mine)) as { token: number }
-  return { key, far, mine: { ...mine, token }, next, version: await versionOf(key) }
+/** Acquires a new key through `holderStore`, and prepares a request for it with another claim. */
+async function createHeldLease() {
+  const key = `lost-${++keyCount}`
+  const request = { key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 600_000 }
+  const nextRequest = { ...request, claim: systemRandom.claim() }
+  const holderStore = createStore()
+  const { token } = (await holderStore.acquire(request)) as { token: number }
+  return { key, holderStore, grant: { ...request, token }, nextRequest, initialVersion: await readVersion(key) }
 }
-type Held = Awaited<ReturnType<typeof make>>
-const pool: Held[] = []
-function held(): Held {
-  const at = pool.pop()
-  if (at === undefined) throw new Error('more Leases are needed')
-  return at
+type HeldLease = Awaited<ReturnType<typeof createHeldLease>>
+
+const unusedLeases: HeldLease[] = []
+function takeHeldLease(): HeldLease {
+  const lease = unusedLeases.pop()
+  if (lease === undefined) throw new Error('beforeAll must create more Leases')
+  return lease
 }
 
-interface Verb {
+interface Operation {
+  /** The verb of the request whose response is lost. */
   readonly verb: Fault['verb']
-  /** The operation, which is retried if its response is lost. */
-  ask(store: LeaseStore, at: Held, timeoutMs?: number): Promise<unknown>
-  /** The expected result, at once or from the retry. */
-  reported(at: Held): object | undefined
-  /** The expected stored state. */
-  stands(at: Held): object
+  run(store: LeaseStore, lease: HeldLease, timeoutMs?: number): Promise<unknown>
+  /** The result of the first call, or of its retry if that call fails. */
+  expectedResult(lease: HeldLease): object | undefined
+  /** The stored state afterwards. `changes` counts the grants of the key. */
+  expectedState(lease: HeldLease): object
 }
 
-const call = (timeoutMs?: number) => (timeoutMs === undefined ? undefined : { timeoutMs })
+const callOptions = (timeoutMs?: number) => (timeoutMs === undefined ? undefined : { timeoutMs })
 
-const VERBS: Record<string, Verb> = {
-  'acquire, of a lease that is passed on': {
+const OPERATIONS: Record<string, Operation> = {
+  'an acquire that replaces the holder': {
     verb: 'update',
-    ask: (store, { mine, next }, timeoutMs) => store.acquire({ ...next, replaces: mine.claim }, call(timeoutMs)),
-    reported: ({ mine }) => ({ is: 'granted', token: mine.token + 1, replaced: true }),
-    stands: ({ next, mine }) => ({ state: 'held', claim: next.claim, token: mine.token + 1, changes: 2 }),
+    run: (store, { grant, nextRequest }, timeoutMs) =>
+      store.acquire({ ...nextRequest, replaces: grant.claim }, callOptions(timeoutMs)),
+    expectedResult: ({ grant }) => ({ is: 'granted', token: grant.token + 1, replaced: true }),
+    expectedState: ({ nextRequest, grant }) => ({
+      state: 'held',
+      claim: nextRequest.claim,
+      token: grant.token + 1,
+      changes: 2,
+    }),
   },
-  'acquire, repeated by the holder': {
+  'an acquire that the holder repeats': {
     verb: 'update',
-    ask: (store, { mine: { token: _, ...request } }, timeoutMs) => store.acquire(request, call(timeoutMs)),
-    reported: ({ mine }) => ({ is: 'granted', token: mine.token }),
-    stands: ({ mine }) => ({ state: 'held', claim: mine.claim, token: mine.token, changes: 1 }),
+    run: (store, { grant: { token: _, ...request } }, timeoutMs) => store.acquire(request, callOptions(timeoutMs)),
+    expectedResult: ({ grant }) => ({ is: 'granted', token: grant.token }),
+    expectedState: ({ grant }) => ({ state: 'held', claim: grant.claim, token: grant.token, changes: 1 }),
   },
   renew: {
     verb: 'update',
-    ask: (store, { mine }, timeoutMs) => store.renew([mine], call(timeoutMs)),
-    reported: () => [{ is: 'renewed' }],
-    stands: ({ mine }) => ({ state: 'held', claim: mine.claim, token: mine.token, changes: 1 }),
+    run: (store, { grant }, timeoutMs) => store.renew([grant], callOptions(timeoutMs)),
+    expectedResult: () => [{ is: 'renewed' }],
+    expectedState: ({ grant }) => ({ state: 'held', claim: grant.claim, token: grant.token, changes: 1 }),
   },
   release: {
     verb: 'update',
-    ask: (store, { mine }, timeoutMs) => store.release(mine, call(timeoutMs)),
-    reported: () => ({ is: 'released' }),
-    stands: ({ mine }) => ({ state: 'free', token: mine.token }),
+    run: (store, { grant }, timeoutMs) => store.release(grant, callOptions(timeoutMs)),
+    expectedResult: () => ({ is: 'released' }),
+    expectedState: ({ grant }) => ({ state: 'free', token: grant.token }),
   },
   withdraw: {
     verb: 'update',
-    ask: (store, { key, mine }, timeoutMs) => store.withdraw(key, mine.claim, call(timeoutMs)),
-    reported: () => undefined,
-    stands: ({ mine }) => ({ state: 'free', token: mine.token }),
+    run: (store, { key, grant }, timeoutMs) => store.withdraw(key, grant.claim, callOptions(timeoutMs)),
+    expectedResult: () => undefined,
+    expectedState: ({ grant }) => ({ state: 'free', token: grant.token }),
   },
   revoke: {
     verb: 'update',
-    ask: (store, { key }, timeoutMs) => store.revoke(key, {}, call(timeoutMs)),
-    reported: ({ mine }) => ({ claim: mine.claim, token: mine.token }),
-    stands: ({ mine }) => ({ state: 'held', claim: mine.claim, revoked: true }),
+    run: (store, { key }, timeoutMs) => store.revoke(key, {}, callOptions(timeoutMs)),
+    expectedResult: ({ grant }) => ({ claim: grant.claim, token: grant.token }),
+    expectedState: ({ grant }) => ({ state: 'held', claim: grant.claim, revoked: true }),
   },
   inspect: {
     verb: 'get',
-    ask: (store, { key }, timeoutMs) => store.inspect(key, call(timeoutMs)),
-    reported: ({ mine }) => ({ state: 'held', claim: mine.claim, token: mine.token }),
-    stands: ({ mine }) => ({ state: 'held', claim: mine.claim, token: mine.token, changes: 1 }),
+    run: (store, { key }, timeoutMs) => store.inspect(key, callOptions(timeoutMs)),
+    expectedResult: ({ grant }) => ({ state: 'held', claim: grant.claim, token: grant.token }),
+    expectedState: ({ grant }) => ({ state: 'held', claim: grant.claim, token: grant.token, changes: 1 }),
   },
 }
 
-/** Prepares a result for comparison with the expected one. */
-function expectResult(reported: unknown, expected: object | undefined) {
-  if (expected === undefined) expect(reported).toBeUndefined()
-  else expect(reported).toMatchObject(expected)
+/** Like `toMatchObject`, but also for an operation that returns nothing. */
+function expectResult(actual: unknown, expected: object | undefined) {
+  if (expected === undefined) expect(actual).toBeUndefined()
+  else expect(actual).toMatchObject(expected)
 }
 
-describe.each(Object.entries(VERBS))('%s', (_, { verb, ask, reported, stands }) => {
-  it.each(['applied', 'late', 'lost'] as const)('%s: has its effect once, and is reported', async (is) => {
-    const at = held()
-    proxy.injectFault({ verb, is })
-    const first = await ask(open(), at).catch((error: unknown) => error)
-    // What only reads is not asked again by the store: the client does that.
-    if (verb === 'get' && first instanceof Error) {
-      expect(first).toMatchObject({ code: 'STORE_ERROR' })
-      expectResult(await ask(open(), at), reported(at))
-    } else expectResult(first, reported(at))
-    expect(proxy.delayedRequests).toHaveLength(is === 'late' ? 1 : 0) // the fault was met
-    for (const late of proxy.delayedRequests.splice(0))
-      if (verb !== 'get') await expect(late()).rejects.toThrow(/has been modified/)
-    expect(await at.far.inspect(at.key)).toMatchObject(stands(at))
-    proxy.heal()
-  })
+describe.each(Object.entries(OPERATIONS))('%s', (_, { verb, run, expectedResult, expectedState }) => {
+  it.each(['applied', 'late', 'lost'] as const)(
+    'with the fault "%s", the operation takes effect once and reports its result',
+    async (fault) => {
+      const lease = takeHeldLease()
+      proxy.injectFault({ verb, is: fault })
 
-  it('hang: fails when its time is over, a write with outcome unknown, and its repeat finds its own', async () => {
-    const at = held()
+      const firstResult = await run(createStore(), lease).catch((error: unknown) => error)
+
+      // The store does not retry a failed read. It leaves that to its caller.
+      if (verb === 'get' && firstResult instanceof Error) {
+        expect(firstResult).toMatchObject({ code: 'STORE_ERROR' })
+        expectResult(await run(createStore(), lease), expectedResult(lease))
+      } else expectResult(firstResult, expectedResult(lease))
+
+      // The proxy did hold back a late request. If that is a write, the server now rejects it as a conflict.
+      expect(proxy.delayedRequests).toHaveLength(fault === 'late' ? 1 : 0)
+      for (const deliver of proxy.delayedRequests.splice(0))
+        if (verb !== 'get') await expect(deliver()).rejects.toThrow(/has been modified/)
+
+      expect(await lease.holderStore.inspect(lease.key)).toMatchObject(expectedState(lease))
+      proxy.heal()
+    },
+  )
+
+  it('without a response, the operation times out, and its retry reports the result without a second effect', async () => {
+    const lease = takeHeldLease()
     const clock = new VirtualClock()
-    const store = open(clock)
-    const asked = proxy.requests.length
+    const store = createStore(clock)
+    const requestsBefore = proxy.requests.length
     proxy.injectFault({ verb, is: 'hang' })
-    const outcome = ask(store, at, 2_000).catch((error: unknown) => error)
-    await waitUntil('it is done', async () =>
-      verb === 'get' ? proxy.requests.slice(asked).includes(`get ${at.key}`) : (await versionOf(at.key)) !== at.version,
+
+    // The virtual clock holds back the timeout until the request has arrived.
+    const failure = run(store, lease, 2_000).catch((error: unknown) => error)
+    await waitUntil('the request to arrive', async () =>
+      verb === 'get'
+        ? proxy.requests.slice(requestsBefore).includes(`get ${lease.key}`)
+        : (await readVersion(lease.key)) !== lease.initialVersion,
     )
     await clock.advance(2_000)
-    // A read does nothing, whether its answer comes or not.
-    expect(await outcome).toMatchObject({ code: 'STORE_ERROR', outcome: verb === 'get' ? 'none' : 'unknown' })
-    expectResult(await ask(store, at), reported(at))
-    expect(await at.far.inspect(at.key)).toMatchObject(stands(at))
+
+    // A read changes nothing, so only a write has an unknown outcome.
+    expect(await failure).toMatchObject({ code: 'STORE_ERROR', outcome: verb === 'get' ? 'none' : 'unknown' })
+    expectResult(await run(store, lease), expectedResult(lease))
+    expect(await lease.holderStore.inspect(lease.key)).toMatchObject(expectedState(lease))
     proxy.heal()
   })
 })
 
 it('a creation whose response is lost is read back, and the Lease is created and granted once', async () => {
-  for (const is of ['applied', 'late', 'lost'] as const) {
-    const key = `lost-${++keys}`
-    const mine = { key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 60_000 }
-    proxy.injectFault({ verb: 'create', is })
-    expect(await open().acquire(mine)).toMatchObject({ is: 'granted' })
-    expect(proxy.delayedRequests).toHaveLength(is === 'late' ? 1 : 0)
-    for (const late of proxy.delayedRequests.splice(0)) await expect(late()).rejects.toThrow(/already exists/)
-    expect((await jobs.readLease(key))?.spec).toMatchObject({
-      holderIdentity: `pod_${mine.claim}`,
+  for (const fault of ['applied', 'late', 'lost'] as const) {
+    const key = `lost-${++keyCount}`
+    const request = { key, claim: systemRandom.claim(), holder: 'pod', ttlMs: 60_000 }
+    proxy.injectFault({ verb: 'create', is: fault })
+
+    expect(await createStore().acquire(request)).toMatchObject({ is: 'granted' })
+
+    expect(proxy.delayedRequests).toHaveLength(fault === 'late' ? 1 : 0)
+    for (const deliver of proxy.delayedRequests.splice(0)) await expect(deliver()).rejects.toThrow(/already exists/)
+
+    expect((await namespace.readLease(key))?.spec).toMatchObject({
+      holderIdentity: `pod_${request.claim}`,
       leaseTransitions: 1,
     })
     proxy.heal()
   }
 })
 
-it('a forced revocation whose response is lost frees the key, and the holder learns of it', async () => {
-  for (const is of ['applied', 'late', 'lost'] as const) {
-    const at = held()
-    proxy.injectFault({ verb: 'update', is })
-    expect(await open().revoke(at.key, { force: true })).toMatchObject({ state: 'held', claim: at.mine.claim })
-    expect(await open().revoke(at.key, { force: true })).toBeNull()
-    expect(proxy.delayedRequests).toHaveLength(is === 'late' ? 1 : 0)
-    for (const late of proxy.delayedRequests.splice(0)) await expect(late()).rejects.toThrow(/has been modified/)
-    expect(await at.far.inspect(at.key)).toMatchObject({ state: 'free', token: at.mine.token })
-    expect(await at.far.renew([at.mine])).toMatchObject([{ is: 'lost', reason: 'revoked' }])
+it("a forced revoke whose response is lost frees the key, and the holder's next renewal reports it", async () => {
+  for (const fault of ['applied', 'late', 'lost'] as const) {
+    const { key, grant, holderStore } = takeHeldLease()
+    proxy.injectFault({ verb: 'update', is: fault })
+
+    expect(await createStore().revoke(key, { force: true })).toMatchObject({ state: 'held', claim: grant.claim })
+    expect(await createStore().revoke(key, { force: true })).toBeNull()
+
+    expect(proxy.delayedRequests).toHaveLength(fault === 'late' ? 1 : 0)
+    for (const deliver of proxy.delayedRequests.splice(0)) await expect(deliver()).rejects.toThrow(/has been modified/)
+
+    expect(await holderStore.inspect(key)).toMatchObject({ state: 'free', token: grant.token })
+    expect(await holderStore.renew([grant])).toMatchObject([{ is: 'lost', reason: 'revoked' }])
     proxy.heal()
   }
 })

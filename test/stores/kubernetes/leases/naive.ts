@@ -1,5 +1,5 @@
 // A naive elector, as a negative control. It rounds seconds down, compares renewTime with its own wall clock, lets
-// renewals overlap, and either ignores errors or takes them for a loss.
+// renewals overlap, and either ignores errors or treats them as a lost lease.
 
 import type { InClusterLeases } from '../../../../src/stores/kubernetes/in-cluster.js'
 import type { KubernetesLease } from '../../../../src/stores/kubernetes/index.js'
@@ -7,7 +7,7 @@ import { toMicroTime } from '../../../../src/stores/kubernetes/leases/micro-time
 
 export interface NaiveOptions {
   readonly ttlMs?: number
-  /** Whether the elector ignores an error (`keep`) or takes it for a loss (`step down`). */
+  /** Whether the elector ignores an error (`keep`) or treats it as a lost lease (`step down`). */
   readonly onError?: 'keep' | 'step down'
 }
 
@@ -15,28 +15,28 @@ export class NaiveElector {
   /** Whether it considers itself the leader. */
   isLeader = false
   errors = 0
-  /** How often it gave up what it had. */
+  /** How often it has stepped down after an error. */
   losses = 0
   readonly #api: InClusterLeases
   readonly #name: string
-  readonly #me: string
+  readonly #identity: string
   readonly #options: NaiveOptions
-  #cached: KubernetesLease | undefined
+  #cachedLease: KubernetesLease | undefined
 
-  constructor(api: InClusterLeases, name: string, me: string, options: NaiveOptions = {}) {
+  constructor(api: InClusterLeases, name: string, identity: string, options: NaiveOptions = {}) {
     this.#api = api
     this.#name = name
-    this.#me = me
+    this.#identity = identity
     this.#options = options
   }
 
-  /** Takes the lease or renews it. Never fails. */
+  /** Acquires or renews the lease, and returns `isLeader`. Never rejects. */
   async tryAcquireOrRenew(): Promise<boolean> {
     try {
-      this.isLeader = await this.#try()
+      this.isLeader = await this.#acquireOrRenew()
     } catch {
       this.errors++
-      this.#cached = undefined
+      this.#cachedLease = undefined
       if (this.#options.onError === 'step down') {
         this.isLeader = false
         this.losses++
@@ -45,26 +45,28 @@ export class NaiveElector {
     return this.isLeader
   }
 
-  async #try(): Promise<boolean> {
-    const at = { name: this.#name, namespace: this.#api.namespace }
+  async #acquireOrRenew(): Promise<boolean> {
+    const leaseId = { name: this.#name, namespace: this.#api.namespace }
     const now = toMicroTime(Date.now() * 1e3)
     const spec = {
-      holderIdentity: this.#me,
+      holderIdentity: this.#identity,
       leaseDurationSeconds: Math.floor((this.#options.ttlMs ?? 2_000) / 1_000),
       renewTime: now,
     }
-    let lease = this.#cached
+
+    let lease = this.#cachedLease
     try {
-      lease ??= await this.#api.readNamespacedLease(at)
+      lease ??= await this.#api.readNamespacedLease(leaseId)
     } catch (error) {
       if ((error as { code?: number }).code !== 404) throw error
-      this.#cached = await this.#api.createNamespacedLease({ ...at, body: { metadata: at, spec } })
+      this.#cachedLease = await this.#api.createNamespacedLease({ ...leaseId, body: { metadata: leaseId, spec } })
       return true
     }
+
     const { holderIdentity, renewTime, leaseDurationSeconds = 0 } = lease.spec ?? {}
-    const isOver = Date.parse(String(renewTime)) + leaseDurationSeconds * 1_000 < Date.now()
-    if (holderIdentity !== this.#me && !isOver) return false
-    this.#cached = await this.#api.replaceNamespacedLease({ ...at, body: { ...lease, spec } })
+    const isExpired = Date.parse(String(renewTime)) + leaseDurationSeconds * 1_000 < Date.now()
+    if (holderIdentity !== this.#identity && !isExpired) return false
+    this.#cachedLease = await this.#api.replaceNamespacedLease({ ...leaseId, body: { ...lease, spec } })
     return true
   }
 }

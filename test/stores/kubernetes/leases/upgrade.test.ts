@@ -1,4 +1,4 @@
-// The Lease objects that commit 8c1611f wrote work with this version.
+// The Lease objects that version 0.1.0 (commit 8c1611f) wrote must still work with this version.
 import { it } from 'vitest'
 import {
   type KubernetesLease,
@@ -19,5 +19,6 @@ it('Leases that version 0.1.0 stored in Kubernetes are read back', async () => {
     replaceNamespacedLease: async ({ name, body }) => objects.replace(name, body),
     listNamespacedLease: async () => ({ items }),
   }
+
   await expectGoldenLeasesUsable(kubernetesStore(api, { namespace: 'jobs' }), expected)
 })

@@ -1,4 +1,5 @@
-// Three servers, a bucket with one replica: what the death of each server costs.
+// Leases in a cluster of three servers, in a bucket with one replica. Only one server stores such a bucket, so leases
+// are unavailable while that server is down, and unaffected while the others are.
 import { type KV, Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -21,116 +22,127 @@ describe('nats, three servers', () => {
     await Promise.all(servers.map((server) => server.stop()))
   })
 
-  async function kvm(of: readonly NatsServer[] = servers): Promise<Kvm> {
+  async function connectTo(targets: readonly NatsServer[] = servers): Promise<Kvm> {
     const options = { reconnectTimeWait: 100, maxReconnectAttempts: -1 }
-    const connection = await connect({ ...options, servers: of.map(({ url }) => url) })
+    const connection = await connect({ ...options, servers: targets.map(({ url }) => url) })
     connections.push(connection)
     return new Kvm(connection)
   }
 
-  /** A bucket, once the cluster has agreed on who keeps it. */
-  async function create(name: string, replicas: number): Promise<KV> {
-    const all = await kvm()
-    return await waitUntil('a bucket', () => all.create(name, { replicas }).catch(() => undefined))
+  /** Retries until the cluster has agreed on a server for the bucket. */
+  async function createBucket(name: string, replicas: number): Promise<KV> {
+    const kvm = await connectTo()
+    return await waitUntil('a bucket', () => kvm.create(name, { replicas }).catch(() => undefined))
   }
 
-  /** The server that keeps the bucket. */
-  async function keeperOf(bucket: KV): Promise<NatsServer> {
-    return await waitUntil('a server that keeps the bucket', async () => {
+  async function findBucketServer(bucket: KV): Promise<NatsServer> {
+    return await waitUntil('a server that stores the bucket', async () => {
       const status = await bucket.status().catch(() => undefined)
       return servers.find(({ port }) => `n${port}` === status?.streamInfo.cluster?.leader)
     })
   }
 
-  it('when the server of the bucket is killed, nothing is granted, the holder stops in time and no token falls', async () => {
-    const keeper = await keeperOf(await create('killed', 1))
-    const others = servers.filter((server) => server !== keeper)
-    const [holder, waiter] = [await kvm(others), await kvm(others)]
-    const client = createLeases({ store: natsStore(await holder.open('killed')), ttlMs: TTL_MS, callTimeoutMs: 300 })
-    const store = natsStore(await waiter.open('killed'))
-    const ask = { key: 'k', claim: 'other', holder: 'h', ttlMs: TTL_MS }
-    const lease = await client.acquire('k')
-    expect(await store.acquire(ask)).toMatchObject({ is: 'held', token: lease.token })
-    await keeper.kill()
+  it("while the bucket's server is down, acquires fail and the holder stops, and the next token is higher", async () => {
+    const bucketServer = await findBucketServer(await createBucket('killed', 1))
+    // The clients connect to the other servers, so their connections survive the kill.
+    const otherServers = servers.filter((server) => server !== bucketServer)
+    const holderKvm = await connectTo(otherServers)
+    const waiterKvm = await connectTo(otherServers)
+    const holder = createLeases({ store: natsStore(await holderKvm.open('killed')), ttlMs: TTL_MS, callTimeoutMs: 300 })
+    const waiterStore = natsStore(await waiterKvm.open('killed'))
+    const request = { key: 'k', claim: 'other', holder: 'h', ttlMs: TTL_MS }
+    const lease = await holder.acquire('k')
+    expect(await waiterStore.acquire(request)).toMatchObject({ is: 'held', token: lease.token })
+
+    await bucketServer.kill()
     try {
-      await expect(store.acquire(ask, { timeoutMs: 400 })).rejects.toMatchObject({ code: 'STORE_ERROR' })
-      await waitUntil('the loss', () => lease.signal.aborted)
+      await expect(waiterStore.acquire(request, { timeoutMs: 400 })).rejects.toMatchObject({ code: 'STORE_ERROR' })
+      await waitUntil('the lease to be lost', () => lease.signal.aborted)
       expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     } finally {
-      await keeper.startProcess()
+      await bucketServer.startProcess()
     }
-    const next = await waitUntil('the next grant', async () => {
-      const answer = await store.acquire(ask).catch(() => undefined)
-      return answer?.is === 'granted' ? answer : undefined
+
+    const nextGrant = await waitUntil('the next grant', async () => {
+      const result = await waiterStore.acquire(request).catch(() => undefined)
+      return result?.is === 'granted' ? result : undefined
     })
-    expect(next.token).toBeGreaterThan(lease.token)
-    await client.close({ drainMs: 0 }).catch(() => {})
+    expect(nextGrant.token).toBeGreaterThan(lease.token)
+    await holder.close({ drainMs: 0 }).catch(() => {})
   })
 
-  it('two that campaign while servers are killed and come back are never leaders at once, nor after a later one', async () => {
-    const keeper = await keeperOf(await create('campaign', 1))
-    const others = servers.filter((server) => server !== keeper)
-    const ended = new AbortController()
-    const terms: { token: number; beganMs: number; endedMs: number }[] = []
-    /** Leads as long as it is let, again and again. */
-    const campaign = async (of: NatsServer[]) => {
-      const kv = await (await kvm(of)).open('campaign')
+  it('two clients never hold a key at the same time, and tokens rise, while servers are killed and restarted', async () => {
+    const bucketServer = await findBucketServer(await createBucket('campaign', 1))
+    const otherServers = servers.filter((server) => server !== bucketServer)
+    const stop = new AbortController()
+    const terms: { token: number; startMs: number; endMs: number }[] = []
+
+    /** Keeps acquiring the key and records each term. Terms alternate between 200 ms and two TTLs, unless lost. */
+    const campaign = async (targets: NatsServer[]) => {
+      const kv = await (await connectTo(targets)).open('campaign')
       const client = createLeases({ store: natsStore(kv), ttlMs: TTL_MS, callTimeoutMs: 300 })
-      while (!ended.signal.aborted) {
+
+      while (!stop.signal.aborted) {
         const lease = await client.acquire('k', { waitMs: 1_000 }).catch(() => undefined)
         if (lease === undefined) continue
-        const term = { token: lease.token, beganMs: performance.now(), endedMs: Number.POSITIVE_INFINITY }
+
+        const term = { token: lease.token, startMs: performance.now(), endMs: Number.POSITIVE_INFINITY }
         terms.push(term)
-        const end = () => {
-          term.endedMs = Math.min(term.endedMs, performance.now())
+        const endTerm = () => {
+          term.endMs = Math.min(term.endMs, performance.now())
         }
-        lease.signal.addEventListener('abort', end)
-        const isLong = terms.length % 2 === 0
+        lease.signal.addEventListener('abort', endTerm)
+
+        const isLongTerm = terms.length % 2 === 0
         await waitUntil('the end of a term', () => {
-          const isOver = performance.now() > term.beganMs + (isLong ? 2 * TTL_MS : 200)
-          return !lease.held || ended.signal.aborted || isOver
+          const hasElapsed = performance.now() > term.startMs + (isLongTerm ? 2 * TTL_MS : 200)
+          return !lease.held || stop.signal.aborted || hasElapsed
         })
-        end()
+        endTerm()
         await lease.release()
       }
       await client.close({ drainMs: 0 }).catch(() => {})
     }
-    const both = [campaign(others), campaign([keeper, ...others])]
-    const grown = async (what: string) => {
-      const before = terms.length
-      await waitUntil(what, () => terms.length > before + 2)
+    const waitForThreeMoreTerms = async (description: string) => {
+      const termsBefore = terms.length
+      await waitUntil(description, () => terms.length > termsBefore + 2)
     }
-    await grown('terms')
-    for (const server of [others[0] as NatsServer, keeper, ...(SOAK ? [keeper] : [])]) {
+
+    const campaigns = [campaign(otherServers), campaign([bucketServer, ...otherServers])]
+    await waitForThreeMoreTerms('the first terms')
+    for (const server of [otherServers[0] as NatsServer, bucketServer, ...(SOAK ? [bucketServer] : [])]) {
       await server.kill()
       await server.startProcess()
-      await grown('terms after a restart')
+      await waitForThreeMoreTerms('terms after a restart')
     }
-    ended.abort()
-    await Promise.all(both)
-    for (const [i, { token, beganMs }] of terms.entries()) {
-      const before = terms[i - 1]
-      if (before === undefined) continue
-      expect(token).toBeGreaterThan(before.token)
-      expect(beganMs).toBeGreaterThanOrEqual(before.endedMs)
+    stop.abort()
+    await Promise.all(campaigns)
+
+    for (const [i, { token, startMs }] of terms.entries()) {
+      const previousTerm = terms[i - 1]
+      if (previousTerm === undefined) continue
+      expect(token).toBeGreaterThan(previousTerm.token)
+      expect(startMs).toBeGreaterThanOrEqual(previousTerm.endMs)
     }
   })
 
-  it('the others may die or hang: the lease goes on', async () => {
-    const keeper = await keeperOf(await create('stays', 1))
-    const [one, two] = servers.filter((server) => server !== keeper)
-    const kv = await (await kvm([keeper])).open('stays')
+  it('a lease can be renewed while both servers that do not store its bucket are down', async () => {
+    const bucketServer = await findBucketServer(await createBucket('stays', 1))
+    const [killedServer, frozenServer] = servers.filter((server) => server !== bucketServer)
+    const kv = await (await connectTo([bucketServer])).open('stays')
     const client = createLeases({ store: natsStore(kv), ttlMs: 60_000 })
     const lease = await client.acquire('k')
-    await one?.kill()
-    await two?.freeze()
+
+    await killedServer?.kill()
+    await frozenServer?.freeze()
     try {
       for (let i = 0; i < 3; i++) await lease.renew()
       expect(lease.held).toBe(true)
     } finally {
-      two?.thaw()
-      await one?.startProcess()
+      frozenServer?.thaw()
+      await killedServer?.startProcess()
     }
+
     await lease.release()
     await client.close()
   })

@@ -1,4 +1,4 @@
-// The NATS store under the whole suite: on one server, and in the soak also on a bucket in a cluster of three.
+// Runs the whole conformance suite on the NATS store. The soak also runs it on a bucket in a cluster of three.
 import { jetstream } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
@@ -28,13 +28,14 @@ for (const { name, start } of topologies) {
       servers = await start()
       connection = await connect({ servers: servers.map(({ url }) => url) })
       kvm = new Kvm(jetstream(connection, { timeout: CALL_TIMEOUT_MS }))
-      // Cases run side by side, and pruning is for all of a bucket: so each has one of its own.
+      // Cases run concurrently and pruning affects a whole bucket, so each case gets its own.
       for (const { id } of extendedConformance) buckets.push(await kvm.create(id, { replicas: 1 }))
     })
     afterAll(async () => {
       await connection?.close()
       await Promise.all(servers.map((server) => server.stop()))
     })
+
     defineServerConformanceTests({
       name: `nats, ${name}`,
       create() {

@@ -1,4 +1,5 @@
-// A bucket with a limit of bytes or messages that is full: the error says what to do, and that helps.
+// A bucket that has reached its limit of bytes or messages rejects writes. The error must recommend prune(), and
+// pruning must make room. Reading the server's clock is tested here too, because on nats-server 2.9 it needs a write.
 import { jetstreamManager } from '@nats-io/jetstream'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { isVersionOlder } from '../../../../src/cli/doctor/finding.js'
@@ -6,35 +7,35 @@ import { systemRandom } from '../../../../src/core/random.js'
 import { type NatsKv, type NatsStore, natsStore } from '../../../../src/stores/nats/index.js'
 import { countRequests, NatsFixture } from '../harness.js'
 
-let bench: NatsFixture
+let fixture: NatsFixture
 beforeAll(async () => {
-  bench = await NatsFixture.start()
+  fixture = await NatsFixture.start()
 })
-afterAll(() => bench?.close())
+afterAll(() => fixture?.close())
 
-const ask = (key: string) => ({ key, claim: systemRandom.claim(), holder: 'h', ttlMs: 60_000 })
+const makeRequest = (key: string) => ({ key, claim: systemRandom.claim(), holder: 'h', ttlMs: 60_000 })
 
+/** Limits of the bucket's stream. `max_msgs_per_subject` is the bucket's history. */
 type Limits = Partial<Record<'max_bytes' | 'max_msgs' | 'max_msgs_per_subject', number>>
 
-/** A bucket that takes so many bytes or messages. */
-async function limited(name: string, limits: Limits) {
-  const bucket = await bench.createBucket(name)
-  const manager = await jetstreamManager(await bench.connect())
-  await manager.streams.update(`KV_${name}`, limits)
-  const messages = async () => (await bucket.status()).streamInfo.state.messages
-  return { bucket, messages, store: natsStore(bucket) }
+async function createLimitedStore(bucketName: string, limits: Limits) {
+  const bucket = await fixture.createBucket(bucketName)
+  const manager = await jetstreamManager(await fixture.connect())
+  await manager.streams.update(`KV_${bucketName}`, limits)
+  const countMessages = async () => (await bucket.status()).streamInfo.state.messages
+  return { bucket, countMessages, store: natsStore(bucket) }
 }
 
-/** Acquires and releases new names until a call is refused. Returns its error, and the claim that may still be held. */
-async function fill(store: NatsStore, kind: string) {
+/** Acquires and releases new keys until a call fails. Returns its error, and the grant that may still be held. */
+async function fillBucket(store: NatsStore, keyPrefix: string) {
   for (let i = 0; i < 1_000; i++) {
-    const request = ask(`${kind}-${i}`)
-    const last = { ...request, token: 0 }
+    const request = makeRequest(`${keyPrefix}-${i}`)
+    const lastGrant = { ...request, token: 0 }
     try {
       await store.acquire(request)
-      await store.release(last)
+      await store.release(lastGrant)
     } catch (error) {
-      return { error, last }
+      return { error, lastGrant }
     }
   }
   throw new Error('the bucket does not fill up')
@@ -42,102 +43,114 @@ async function fill(store: NatsStore, kind: string) {
 
 const CONSEQUENCES = { max_bytes: 'so renewals and releases can fail', max_msgs: 'so it rejects new keys' }
 
-const fullError = (limit: keyof typeof CONSEQUENCES) => ({
+const bucketFullError = (limit: keyof typeof CONSEQUENCES) => ({
   code: 'STORE_ERROR',
   outcome: 'none',
   permanent: true,
   message: expect.stringMatching(new RegExp(`${CONSEQUENCES[limit]}.*prune\\(\\).*${limit}`)),
 })
 
-it('a reading of the clock leaves no key in listings, and does not fail in a full bucket', async () => {
-  const { store: empty } = await limited('clock_empty', { max_msgs: 2 })
-  expect(await empty.timeMs?.('k')).toBeCloseTo(Date.now(), -5)
-  for await (const record of empty.list({ free: true })) expect.unreachable(record.key)
-  const { store: full } = await limited('clock_full', { max_msgs: 2 })
-  await fill(full, 'name')
-  expect(await full.timeMs?.('k')).toBeTypeOf('number')
+it('timeMs leaves no key in listings, and does not fail in a full bucket', async () => {
+  const { store: emptyStore } = await createLimitedStore('clock_empty', { max_msgs: 2 })
+  expect(await emptyStore.timeMs?.('k')).toBeCloseTo(Date.now(), -5) // within 50 s
+  for await (const record of emptyStore.list({ free: true })) expect.unreachable(record.key)
+
+  const { store: fullStore } = await createLimitedStore('clock_full', { max_msgs: 2 })
+  await fillBucket(fullStore, 'name')
+  expect(await fullStore.timeMs?.('k')).toBeTypeOf('number')
 })
 
 describe.each([
   ['max_bytes', { max_bytes: 20_000 }],
   ['max_msgs', { max_msgs: 40 }],
-] as const)('a bucket that is full by %s', (limit, limits) => {
-  it('refuses a write with an error that names prune() and the limit, and takes as many names after each prune()', async () => {
-    const { store, messages } = await limited(`full_${limit}`, limits)
-    const held = ask('held')
-    await store.acquire(held)
+] as const)('a bucket that has reached %s', (limit, limits) => {
+  it('a write fails with an error that names prune() and the limit, and each prune() makes room again', async () => {
+    const { store, countMessages } = await createLimitedStore(`full_${limit}`, limits)
+    const heldRequest = makeRequest('held')
+    await store.acquire(heldRequest)
+
     for (const round of ['first', 'second', 'third']) {
-      const { error, last } = await fill(store, round)
-      expect(error).toMatchObject(fullError(limit))
+      const { error, lastGrant } = await fillBucket(store, round)
+      expect(error).toMatchObject(bucketFullError(limit))
+
       expect(await store.prune()).toBeGreaterThan(30)
-      await store.release(last) // The refused call may have been this release.
+      await store.release(lastGrant) // The call that failed may have been this release.
       await store.prune()
-      expect(await messages()).toBe(1)
+      expect(await countMessages()).toBe(1) // only the held lease, and no delete markers
     }
-    expect(await store.inspect('held')).toMatchObject({ state: 'held', claim: held.claim })
+
+    expect(await store.inspect('held')).toMatchObject({ state: 'held', claim: heldRequest.claim })
   })
 })
 
-/** Fills a bucket beside a held lease. `use` renews and releases that lease, and acquires a name that was used. */
-async function fullBesideLease(name: string, limits: Limits) {
-  const { store } = await limited(name, limits)
-  const held = ask('held-lease')
-  await store.acquire(held)
-  await fill(store, 'job')
-  async function use() {
-    for (let i = 0; i < 20; i++) expect(await store.renew([held])).toMatchObject([{ is: 'renewed' }])
-    expect(await store.release({ ...held, token: 0 })).toEqual({ is: 'released' })
-    expect(await store.acquire(ask('job-1'))).toMatchObject({ is: 'granted' })
+/** Acquires a lease, and then fills the bucket with other keys. */
+async function setUpFullBucketWithLease(bucketName: string, limits: Limits) {
+  const { store } = await createLimitedStore(bucketName, limits)
+  const heldRequest = makeRequest('held-lease')
+  await store.acquire(heldRequest)
+  await fillBucket(store, 'job')
+
+  /** Renews and releases the lease, and acquires a key that is already in the bucket. */
+  async function expectExistingKeysToWork() {
+    for (let i = 0; i < 20; i++) expect(await store.renew([heldRequest])).toMatchObject([{ is: 'renewed' }])
+    expect(await store.release({ ...heldRequest, token: 0 })).toEqual({ is: 'released' })
+    expect(await store.acquire(makeRequest('job-1'))).toMatchObject({ is: 'granted' })
   }
-  return { store, use }
+  return { store, expectExistingKeysToWork }
 }
 
-it('a bucket that is full by max_msgs renews and releases its leases, and grants names that it knows', async () => {
-  const { use } = await fullBesideLease('known', { max_msgs: 40 })
-  await use()
+it('a bucket that has reached max_msgs still renews, releases and grants its existing keys', async () => {
+  const { expectExistingKeysToWork } = await setUpFullBucketWithLease('known', { max_msgs: 40 })
+
+  await expectExistingKeysToWork()
 })
 
 it.each([1, 5])(
-  'if a bucket with a history of %i is full by max_bytes, its leases work after prune() at the latest',
+  'if a bucket with a history of %i has reached max_bytes, its existing keys work after prune() at the latest',
   async (history) => {
-    const { store, use } = await fullBesideLease(`history_${history}`, {
+    const { store, expectExistingKeysToWork } = await setUpFullBucketWithLease(`history_${history}`, {
       max_bytes: 20_000,
       max_msgs_per_subject: history,
     })
-    // nats-server 2.9 lets an entry grow by a few bytes, and 2.15 does not.
-    const version = (await bench.connect()).info?.version ?? ''
-    const isRefused = history > 1 || !isVersionOlder(version, '2.15')
-    if (isRefused) await expect(use()).rejects.toMatchObject(fullError('max_bytes'))
-    if (isRefused || !isVersionOlder(version, '2.10')) expect(await store.prune()).toBeGreaterThan(0)
-    await use()
+
+    // nats-server 2.9 lets an entry grow by a few bytes, and 2.15 does not. With a history, any overwrite needs room.
+    const version = (await fixture.connect()).info?.version ?? ''
+    const rejectsOverwrites = history > 1 || !isVersionOlder(version, '2.15')
+    if (rejectsOverwrites) await expect(expectExistingKeysToWork()).rejects.toMatchObject(bucketFullError('max_bytes'))
+
+    if (rejectsOverwrites || !isVersionOlder(version, '2.10')) expect(await store.prune()).toBeGreaterThan(0)
+    await expectExistingKeysToWork()
   },
 )
 
-it('prune() leaves a lease alone that is granted after its record was read', async () => {
-  const bucket = await bench.createBucket('race')
-  const other = natsStore(bucket)
-  const first = ask('k')
-  await other.acquire(first)
-  await other.release({ ...first, token: 0 })
-  const next = ask('k')
-  const store = natsStore(
+it('prune() keeps a key that is granted after prune() has read it as free', async () => {
+  const bucket = await fixture.createBucket('race')
+  const otherStore = natsStore(bucket)
+  const firstRequest = makeRequest('k')
+  await otherStore.acquire(firstRequest)
+  await otherStore.release({ ...firstRequest, token: 0 })
+
+  // Forces the race: the other store acquires the key just before the read returns the free record.
+  const nextRequest = makeRequest('k')
+  const pruningStore = natsStore(
     new Proxy(bucket, {
-      get(target, name) {
-        if (name !== 'get') return Reflect.get(target, name)
+      get(target, property) {
+        if (property !== 'get') return Reflect.get(target, property)
         return async (key: string) => {
           const entry = await target.get(key)
-          await other.acquire(next)
+          await otherStore.acquire(nextRequest)
           return entry
         }
       },
     }),
   )
-  expect(await store.prune()).toBe(0)
-  expect(await other.inspect('k')).toMatchObject({ state: 'held', claim: next.claim })
+
+  expect(await pruningStore.prune()).toBe(0)
+  expect(await otherStore.inspect('k')).toMatchObject({ state: 'held', claim: nextRequest.claim })
 })
 
-it('prune() through a bucket that has only the documented methods deletes the names all the same', async () => {
-  const bucket = await bench.createBucket('plain')
+it('prune() deletes free keys through a bucket that has only the documented methods, and so cannot purge', async () => {
+  const bucket = await fixture.createBucket('plain')
   const store = natsStore({
     get: (key) => bucket.get(key),
     put: (key, data, options) => bucket.put(key, data, options),
@@ -146,34 +159,43 @@ it('prune() through a bucket that has only the documented methods deletes the na
     watch: (options) => bucket.watch(options),
     status: () => bucket.status(),
   })
-  const request = ask('k')
+  const request = makeRequest('k')
   await store.acquire(request)
   await store.release({ ...request, token: 0 })
+
   expect(await store.prune()).toBe(1)
   expect(await store.inspect('k')).toBeNull()
 })
 
-it('prune() deletes a name if the purge fails, and rejects if the delete fails too', async () => {
-  const bucket = await bench.createBucket('unpurged')
+it('prune() falls back to a delete if the purge fails, and rejects if the delete fails too', async () => {
+  const bucket = await fixture.createBucket('unpurged')
   const store = natsStore(bucket)
-  const request = ask('k')
+  const request = makeRequest('k')
   await store.acquire(request)
   await store.release({ ...request, token: 0 })
+  // Every purge fails, but only the first delete.
   vi.spyOn((bucket as NatsKv).jsm?.streams ?? expect.unreachable(), 'purge').mockRejectedValue(new Error('no purge'))
   vi.spyOn(bucket, 'delete').mockRejectedValueOnce(new Error('no delete'))
+
   await expect(store.prune()).rejects.toMatchObject({
     code: 'STORE_ERROR',
     message: expect.stringMatching(/no delete/),
   })
-  expect([await store.prune(), await store.inspect('k')]).toEqual([1, null])
+
+  expect(await store.prune()).toBe(1)
+  expect(await store.inspect('k')).toBeNull()
 })
 
-it('a reading of the clock writes nothing if the server tells its time, and rejects after a timeout', async () => {
-  const { kv, asked } = countRequests(await bench.createBucket('clock_told'))
+it("timeMs writes nothing if the bucket's status has the server's time, and rejects after a timeout", async () => {
+  const { kv, counts } = countRequests(await fixture.createBucket('clock_told'))
   const status = await kv.status()
+  // nats-server 2.10 and later report their time as `ts`.
   const streamInfo = { ...status.streamInfo, ts: '2026-01-01T00:00:00.123456789Z' }
-  const told = natsStore({ ...kv, status: async () => Object.create(status, { streamInfo: { value: streamInfo } }) })
-  expect([await told.timeMs?.('k'), asked.writes]).toEqual([Date.UTC(2026, 0, 1) + 123, 0])
-  const silent = natsStore({ ...kv, status: () => Promise.reject(new Error('timeout')) })
-  await expect(silent.timeMs?.('k')).rejects.toMatchObject({ code: 'STORE_ERROR', permanent: false })
+  const store = natsStore({ ...kv, status: async () => Object.create(status, { streamInfo: { value: streamInfo } }) })
+
+  expect(await store.timeMs?.('k')).toBe(Date.UTC(2026, 0, 1) + 123)
+  expect(counts.writes).toBe(0)
+
+  const timingOutStore = natsStore({ ...kv, status: () => Promise.reject(new Error('timeout')) })
+  await expect(timingOutStore.timeMs?.('k')).rejects.toMatchObject({ code: 'STORE_ERROR', permanent: false })
 })

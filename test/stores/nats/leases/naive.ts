@@ -1,31 +1,33 @@
-// A naive lock, as a negative control: it reads, checks and writes a holder name and a wall-clock expiry.
+// Two naive locks on the key `k` of a NATS bucket, which the tests use as negative controls.
 import type { KV } from '@nats-io/kv'
 import { systemClock } from '../../../../src/core/clock.js'
 
 export interface NaiveLock {
-  /** Whether it is held now, by this name. */
+  /** Returns whether the lock is now held under this name. */
   acquire(): Promise<boolean>
   renew(): Promise<boolean>
   release(): Promise<void>
   readonly actsAsHolder: boolean
 }
 
+/** Reads, checks and writes a holder name and a wall-clock expiry, without a compare-and-set. */
 export function createNaiveLock(kv: KV, name: string, ttlMs: number, nowMs: () => number): NaiveLock {
   let actsAsHolder = false
-  const look = async () => {
+  const read = async () => {
     const entry = await kv.get('k')
     return entry === null || entry.operation !== 'PUT' ? undefined : (entry.json() as { name: string; untilMs: number })
   }
   const write = () => kv.put('k', JSON.stringify({ name, untilMs: nowMs() + ttlMs }))
+
   return {
     async acquire() {
-      const seen = await look()
-      actsAsHolder = seen === undefined || seen.untilMs <= nowMs() || seen.name === name
+      const stored = await read()
+      actsAsHolder = stored === undefined || stored.untilMs <= nowMs() || stored.name === name
       if (actsAsHolder) await write()
       return actsAsHolder
     },
     async renew() {
-      await write().catch(() => {}) // next time it will work
+      await write().catch(() => {}) // assumes that the next renewal will work
       return actsAsHolder
     },
     async release() {
@@ -42,37 +44,39 @@ export interface NaiveElector {
   /** Acquires or renews. Every error counts as "held by another client". */
   tryAcquireOrRenew(): Promise<boolean>
   readonly isLeader: boolean
-  /** How often it gave up what it had. */
+  /** How often it has stepped down after an error. */
   readonly losses: number
 }
 
-/** A lock that creates the key and renews over the revision of its last write, but never reads the holder. */
-export function createNaiveElector(kv: KV, who: string, timeoutMs: number): NaiveElector {
+/** Creates the key and renews with a compare-and-set on the revision of its last write, but never reads the holder. */
+export function createNaiveElector(kv: KV, name: string, timeoutMs: number): NaiveElector {
   let revision = 0
-  let leads = false
+  let isLeader = false
   let losses = 0
-  const within = <T>(asked: Promise<T>) => {
-    asked.catch(() => {}) // A failure after the timeout is ignored.
-    let stop: () => void = () => {}
-    const late = new Promise<never>((_, reject) => {
+
+  const withTimeout = <T>(request: Promise<T>) => {
+    request.catch(() => {}) // A failure after the timeout is ignored.
+    let cancelTimer: () => void = () => {}
+    const timedOut = new Promise<never>((_, reject) => {
       const timer = systemClock.setTimer(timeoutMs, () => reject(new Error('timeout')))
-      stop = () => timer.cancel()
+      cancelTimer = () => timer.cancel()
     })
-    return Promise.race([asked, late]).finally(() => stop())
+    return Promise.race([request, timedOut]).finally(() => cancelTimer())
   }
+
   return {
     async tryAcquireOrRenew() {
       try {
-        revision = await within(leads ? kv.update('k', who, revision) : kv.create('k', who))
-        leads = true
+        revision = await withTimeout(isLeader ? kv.update('k', name, revision) : kv.create('k', name))
+        isLeader = true
       } catch {
-        if (leads) losses++
-        leads = false
+        if (isLeader) losses++
+        isLeader = false
       }
-      return leads
+      return isLeader
     },
     get isLeader() {
-      return leads
+      return isLeader
     },
     get losses() {
       return losses

@@ -1,4 +1,4 @@
-// The specifics of the NATS store: refused buckets, key names, foreign values and error messages.
+// The specifics of the NATS store: unsafe buckets, key names, foreign values, tokens and error messages.
 import { Kvm } from '@nats-io/kv'
 import fc from 'fast-check'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -11,149 +11,183 @@ import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { countRequests, NatsFixture } from '../harness.js'
 
-const ask = (key: string, claim = systemRandom.claim()) => ({ key, claim, holder: `holder ${claim}`, ttlMs: 30_000 })
+const DAY_MS = 86_400_000
+
+const makeRequest = (key: string, claim = systemRandom.claim()) => ({
+  key,
+  claim,
+  holder: `holder ${claim}`,
+  ttlMs: 30_000,
+})
 
 describe('on a server', () => {
-  let bench: NatsFixture
+  let fixture: NatsFixture
   beforeAll(async () => {
-    bench = await NatsFixture.start()
+    fixture = await NatsFixture.start()
   })
-  afterAll(() => bench?.close())
+  afterAll(() => fixture?.close())
 
   it.each([
     ['age', { ttl: 60_000 }, /deletes entries after 60000 ms.*: set its ttl to 0$/],
     ['memory', { storage: 'memory' }, /in memory/],
     ['small', { maxValueSize: 512 }, /512 bytes/],
-  ])('a bucket that would break a promise is refused at the first call: %s', async (name, options, message) => {
-    const store = natsStore(await bench.createBucket(name, options))
-    await expect(store.acquire(ask('k'))).rejects.toThrow(message)
-    await expect(store.acquire(ask('k'))).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
+  ])('a bucket with an unsafe setting is rejected from the first call on: %s', async (name, options, message) => {
+    const store = natsStore(await fixture.createBucket(name, options))
+
+    await expect(store.acquire(makeRequest('k'))).rejects.toThrow(message)
+    await expect(store.acquire(makeRequest('k'))).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
-  it('a lease longer than half of what the bucket remembers is refused before it is written', async () => {
-    const bucket = await bench.createBucket('aged', { ttl: 2 * 86_400_000 })
+  it("a TTL above half of the bucket's max_age is rejected before anything is written", async () => {
+    const bucket = await fixture.createBucket('aged', { ttl: 2 * DAY_MS })
     const store = natsStore(bucket)
-    const long = { ...ask('k'), ttlMs: 86_400_001 }
-    await expect(store.acquire(long)).rejects.toMatchObject({
+    const request = { ...makeRequest('k'), ttlMs: DAY_MS + 1 }
+
+    await expect(store.acquire(request)).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/twice.*ttl to 0, which schedules need/),
     })
     expect(await bucket.get('k')).toBeNull()
-    expect(await store.acquire({ ...long, ttlMs: 86_400_000 })).toMatchObject({ is: 'granted' })
+
+    expect(await store.acquire({ ...request, ttlMs: DAY_MS })).toMatchObject({ is: 'granted' })
   })
 
-  it('a bucket with history, or with a long max_age, keeps every promise and is taken', async () => {
-    const store = natsStore(await bench.createBucket('history', { history: 5, ttl: 3 * 86_400_000 }))
-    const first = ask('k')
-    const granted = await store.acquire(first)
-    expect(granted).toMatchObject({ is: 'granted' })
-    expect(await store.renew([first])).toEqual([{ is: 'renewed', ttlMs: 30_000 }])
-    expect(await store.acquire(ask('k'))).toMatchObject({ is: 'held', because: 'held' })
-    expect(await store.acquire(first)).toEqual(granted)
+  it('leases work in a bucket with a history and a long max_age', async () => {
+    const store = natsStore(await fixture.createBucket('history', { history: 5, ttl: 3 * DAY_MS }))
+    const request = makeRequest('k')
+
+    const grant = await store.acquire(request)
+
+    expect(grant).toMatchObject({ is: 'granted' })
+    expect(await store.renew([request])).toEqual([{ is: 'renewed', ttlMs: 30_000 }])
+    expect(await store.acquire(makeRequest('k'))).toMatchObject({ is: 'held', because: 'held' })
+    expect(await store.acquire(request)).toEqual(grant)
   })
 
-  it('names that a bucket does not take, or takes for a pattern, are leases of their own', async () => {
-    const bucket = await bench.createBucket('names')
+  it('keys that NATS would reject or treat as wildcards each get their own lease', async () => {
+    const bucket = await fixture.createBucket('names')
     const store = natsStore(bucket)
-    const names = ['a b', 'a.b', 'a.*', 'a.>', '>', '.a', 'a.', '{', 'é', '😀', 'a\nb', 'user:42']
-    for (const name of names) expect(await store.acquire(ask(name))).toMatchObject({ is: 'granted' })
-    for (const name of names) expect(await store.inspect(name)).toMatchObject({ key: name, state: 'held' })
-    for (const name of ['a b', 'a.>', '>', '.a', 'a.', '😀']) {
-      await expect(bucket.put(name, 'as it is')).rejects.toThrow() // what a lock meets that takes names as they are
-    }
+    const keys = ['a b', 'a.b', 'a.*', 'a.>', '>', '.a', 'a.', '{', 'é', '😀', 'a\nb', 'user:42']
+
+    for (const key of keys) expect(await store.acquire(makeRequest(key))).toMatchObject({ is: 'granted' })
+    for (const key of keys) expect(await store.inspect(key)).toMatchObject({ key, state: 'held' })
+
+    // As a negative control, the bucket rejects these keys if they are not escaped.
+    for (const key of ['a b', 'a.>', '>', '.a', 'a.', '😀']) await expect(bucket.put(key, 'as it is')).rejects.toThrow()
   })
 
-  it('a key is missing if the client throws "no message found" instead of returning null', async () => {
-    const { kv } = countRequests(await bench.createBucket('missing'))
+  it('a key counts as missing if the client throws "no message found" instead of returning null', async () => {
+    const { kv } = countRequests(await fixture.createBucket('missing'))
     const get = () => Promise.reject(Object.assign(new Error('no message found'), { code: 10_037 }))
+
     expect(await natsStore({ ...kv, get }).inspect('k')).toBeNull()
   })
 
-  it('a token beyond 2^53 - 1 is refused', async () => {
-    const { kv } = countRequests(await bench.createBucket('huge'))
+  it('a stored token above 2^53 - 1 is rejected', async () => {
+    const { kv } = countRequests(await fixture.createBucket('huge'))
     const store = natsStore(kv)
-    await store.acquire(ask('k'))
-    const stored = JSON.parse(new TextDecoder().decode((await kv.get('k'))?.value))
-    await kv.put('k', new TextEncoder().encode(JSON.stringify({ ...stored, token: 2 ** 53 })))
+    await store.acquire(makeRequest('k'))
+
+    const record = JSON.parse(new TextDecoder().decode((await kv.get('k'))?.value))
+    await kv.put('k', new TextEncoder().encode(JSON.stringify({ ...record, token: 2 ** 53 })))
+
     await expect(store.inspect('k')).rejects.toThrow('exceeds 2^53 - 1')
   })
 
-  it('a value that Holdfast did not write is left alone and reported', async () => {
-    const bucket = await bench.createBucket('foreign')
+  it('a value that Holdfast did not write causes a permanent error, and is not overwritten', async () => {
+    const bucket = await fixture.createBucket('foreign')
     await bucket.put('k', 'something else')
     const store = natsStore(bucket)
-    await expect(store.acquire(ask('k'))).rejects.toThrow(/did not write/)
+    await expect(store.acquire(makeRequest('k'))).rejects.toThrow(/did not write/)
+
     await bucket.put('json', '{"claim":"","token":0}')
-    await expect(store.acquire(ask('json'))).rejects.toThrow(/did not write/)
+    await expect(store.acquire(makeRequest('json'))).rejects.toThrow(/did not write/)
+
+    // Waiting cannot fix this error, so even an unlimited wait fails.
     const leases = createLeases({ store, closeStore: false })
-    const waiting = leases.acquire('k', { waitMs: Number.POSITIVE_INFINITY }) // it will not pass by itself
+    const waiting = leases.acquire('k', { waitMs: Number.POSITIVE_INFINITY })
     await expect(waiting).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none', permanent: true })
     await leases.close()
+
     expect((await bucket.get('k'))?.string()).toBe('something else')
   })
 
-  it('5,000 free keys that are asked for at once are all granted', async () => {
-    const leases = createLeases({ store: natsStore(await bench.createBucket('many')) })
-    const granted = await Promise.all(Array.from({ length: 5_000 }, (_, i) => leases.acquire(`k${i}`)))
-    expect(granted.every((lease) => lease.held)).toBe(true)
+  it('5,000 concurrent acquires of free keys all succeed', async () => {
+    const leases = createLeases({ store: natsStore(await fixture.createBucket('many')) })
+
+    const acquired = await Promise.all(Array.from({ length: 5_000 }, (_, i) => leases.acquire(`k${i}`)))
+
+    expect(acquired.every((lease) => lease.held)).toBe(true)
     await leases.close({ drainMs: 0 }).catch(() => {})
   })
 
-  it('another process replaces a lease of ten years, and a stale replacement is refused', async () => {
-    const [one, other] = [await bench.createStore('years'), await bench.createStore('years')]
-    const request = (claim: string) => ({ key: 'k', claim, holder: 'h', ttlMs: 3_650 * 86_400_000, meta: claim })
-    await one.acquire(request('a'))
-    expect(await other.acquire({ ...request('b'), replaces: 'a' })).toMatchObject({ is: 'granted' })
-    expect(await one.acquire({ ...request('c'), replaces: 'a' })).toMatchObject({ is: 'held' })
-    expect(await one.inspect('k')).toMatchObject({ state: 'held', meta: 'b', ttlMs: request('b').ttlMs })
+  it('another process can replace a ten-year lease, and a stale replacement is rejected', async () => {
+    const firstStore = await fixture.createStore('years')
+    const secondStore = await fixture.createStore('years')
+    const request = (claim: string) => ({ key: 'k', claim, holder: 'h', ttlMs: 3_650 * DAY_MS, meta: claim })
+    await firstStore.acquire(request('a'))
+
+    expect(await secondStore.acquire({ ...request('b'), replaces: 'a' })).toMatchObject({ is: 'granted' })
+    expect(await firstStore.acquire({ ...request('c'), replaces: 'a' })).toMatchObject({ is: 'held' })
+
+    expect(await firstStore.inspect('k')).toMatchObject({ state: 'held', meta: 'b', ttlMs: request('b').ttlMs })
   })
 
-  it('a closed connection is reported, with what to do, and nothing was done', async () => {
-    const connection = await bench.connect()
+  it('a call on a closed connection fails with the outcome none, and says to close the store first', async () => {
+    const connection = await fixture.connect()
     const store = natsStore(await new Kvm(connection).create('closed'))
-    await store.acquire(ask('before'))
+    await store.acquire(makeRequest('before'))
+
     await connection.close()
-    await expect(store.acquire(ask('k'))).rejects.toMatchObject({
+
+    await expect(store.acquire(makeRequest('k'))).rejects.toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
       message: expect.stringMatching(/close the store before the connection/),
     })
   })
 
-  it('a token is the sequence of its grant, and rises over pruning', async () => {
-    const bucket = await bench.createBucket('tokens')
+  it('a token is the revision of the granting write, and keeps rising after the key is pruned', async () => {
+    const bucket = await fixture.createBucket('tokens')
     const store = natsStore(bucket)
-    const first = ask('k')
-    const one = await store.acquire(first)
-    expect((await bucket.get('k'))?.revision).toBe((one as { token: number }).token)
-    await store.renew([first])
-    expect((await store.inspect('k'))?.token).toBe((one as { token: number }).token)
-    await store.release({ ...first, token: 1 })
+    const request = makeRequest('k')
+
+    const firstGrant = await store.acquire(request)
+    expect((await bucket.get('k'))?.revision).toBe(firstGrant.token)
+
+    await store.renew([request])
+    expect((await store.inspect('k'))?.token).toBe(firstGrant.token)
+
+    await store.release({ ...request, token: 1 })
     expect(await store.prune()).toBe(1)
     expect(await store.inspect('k')).toBeNull()
-    const two = await store.acquire(ask('k'))
-    expect((two as { token: number }).token).toBeGreaterThan((one as { token: number }).token)
+
+    const secondGrant = await store.acquire(makeRequest('k'))
+    expect(secondGrant.token).toBeGreaterThan(firstGrant.token)
   })
 
   it('a stale cached record does not fail the renewal of a lease that was granted elsewhere (G3)', async () => {
-    const bucket = await bench.createBucket('passed')
-    const [here, there] = [natsStore(bucket), natsStore(bucket)]
-    const first = ask('k')
-    await here.acquire(first)
-    await here.release({ ...first, token: 1 })
-    const passed = ask('k')
-    await there.acquire(passed)
-    expect(await here.renew([passed])).toEqual([{ is: 'renewed', ttlMs: 30_000 }])
+    const bucket = await fixture.createBucket('passed')
+    const staleStore = natsStore(bucket)
+    const otherStore = natsStore(bucket)
+    const firstRequest = makeRequest('k')
+    await staleStore.acquire(firstRequest)
+    await staleStore.release({ ...firstRequest, token: 1 }) // This store now has the key cached as free.
+
+    const secondRequest = makeRequest('k')
+    await otherStore.acquire(secondRequest)
+
+    expect(await staleStore.renew([secondRequest])).toEqual([{ is: 'renewed', ttlMs: 30_000 }])
   })
 
-  it('a write whose answer is lost is read back in the same call', async () => {
-    const bucket = await bench.createBucket('readback')
-    let lost = 0
+  it('a write whose response is lost is read back in the same call', async () => {
+    const bucket = await fixture.createBucket('readback')
+    let writeCount = 0
     const store = natsStore({
       get: (key) => bucket.get(key),
       async put(key, data, options) {
         const revision = await bucket.put(key, data, options)
-        if (lost++ === 0) throw Object.assign(new Error('timeout'), { name: 'TimeoutError' })
+        if (writeCount++ === 0) throw Object.assign(new Error('timeout'), { name: 'TimeoutError' })
         return revision
       },
       delete: (key, options) => bucket.delete(key, options),
@@ -161,30 +195,34 @@ describe('on a server', () => {
       watch: (options) => bucket.watch(options),
       status: () => bucket.status(),
     })
-    const mine = ask('k')
-    expect(await store.acquire(mine)).toMatchObject({ is: 'granted' })
-    expect(lost).toBeGreaterThan(0)
-    expect(await natsStore(bucket).inspect('k')).toMatchObject({ claim: mine.claim, changes: 1 })
+    const request = makeRequest('k')
+
+    expect(await store.acquire(request)).toMatchObject({ is: 'granted' })
+
+    expect(writeCount).toBeGreaterThan(0)
+    expect(await natsStore(bucket).inspect('k')).toMatchObject({ claim: request.claim, changes: 1 })
   })
 
-  it('a pair costs two writes, a renewal one; only a key that this process has not seen is read, once', async () => {
-    const { kv, asked } = countRequests(await bench.createBucket('economy'))
+  it('each acquire, renewal and release costs one write, and a key is read only on its first use', async () => {
+    const { kv, counts } = countRequests(await fixture.createBucket('economy'))
     const store = natsStore(kv)
-    const counts = () => [asked.reads, asked.writes]
-    for (let pair = 1; pair <= 3; pair++) {
-      const held = ask('k')
-      await store.acquire(held)
-      await store.release({ ...held, token: 1 })
-      expect(counts()).toEqual([1, 2 * pair])
+
+    for (let round = 1; round <= 3; round++) {
+      const request = makeRequest('k')
+      await store.acquire(request)
+      await store.release({ ...request, token: 1 })
+      expect(counts).toMatchObject({ reads: 1, writes: 2 * round })
     }
-    const held = ask('k')
-    await store.acquire(held)
-    for (let i = 0; i < 5; i++) await store.renew([held])
-    await store.release({ ...held, token: 1 })
-    expect(counts()).toEqual([1, 13])
+
+    const request = makeRequest('k')
+    await store.acquire(request)
+    for (let i = 0; i < 5; i++) await store.renew([request])
+    await store.release({ ...request, token: 1 })
+    expect(counts).toMatchObject({ reads: 1, writes: 13 }) // 6 before, an acquire, 5 renewals and a release
+
     const leases = createLeases({ store, callTimeoutMs: 10_000 }) // A timeout would add a request.
-    for (let pair = 0; pair < 3; pair++) await (await leases.acquire('k')).release()
-    expect(counts()).toEqual([1, 19])
+    for (let round = 0; round < 3; round++) await (await leases.acquire('k')).release()
+    expect(counts).toMatchObject({ reads: 1, writes: 19 }) // 13 before, 3 acquires and 3 releases
     await leases.close()
   })
 })
@@ -194,95 +232,108 @@ it.each([
   [{ discard: 'old', max_msgs: 1_000 }, /discards its oldest entries/],
   [{ discard: 'new', max_bytes: 1_000_000 }, undefined],
   [{ discard: 'old', max_bytes: -1, max_msgs: -1 }, undefined],
-])('a bucket that forgets when it is full is refused: %j', (given, why) => {
-  const said = whyUnsafe({ bucket: 'full', streamInfo: { config: { storage: 'file', num_replicas: 1, ...given } } })
-  if (why === undefined) expect(said).toBeUndefined()
-  else expect(said).toMatch(why)
+])('a bucket is rejected only if it has a size limit and discards old entries: %j', (settings, expectedReason) => {
+  const config = { storage: 'file', num_replicas: 1, ...settings }
+
+  const reason = whyUnsafe({ bucket: 'full', streamInfo: { config } })
+
+  if (expectedReason === undefined) expect(reason).toBeUndefined()
+  else expect(reason).toMatch(expectedReason)
 })
 
-it('a mirror is refused', () => {
+it('a bucket that mirrors another is rejected', () => {
   const config = { mirror: { name: 'KV_other' }, storage: 'file', num_replicas: 1 }
   expect(whyUnsafe({ bucket: 'copy', streamInfo: { config } })).toMatch(/is a mirror/)
 })
 
-it('what is no bucket is refused, before anything is sent', () => {
-  for (const none of [undefined, null, {}, 'leases', { get() {} }])
-    expect(() => natsStore(none as never)).toThrow(/must be a bucket of @nats-io\/kv/)
+it('natsStore throws for an argument that is not a bucket', () => {
+  for (const notABucket of [undefined, null, {}, 'leases', { get() {} }])
+    expect(() => natsStore(notABucket as never)).toThrow(/must be a bucket of @nats-io\/kv/)
 })
 
-it('every name is a key of its own that a bucket takes, and comes back', () => {
-  const key = fc
+it('every lease key maps to a valid and distinct bucket key, and back', () => {
+  const arbitraryKey = fc
     .string({ unit: 'grapheme', minLength: 1, maxLength: 60, size: 'max' })
     .filter((text) => !/\p{Surrogate}/u.test(text))
+
   fc.assert(
-    fc.property(key, key, (a, b) => {
-      const name = toBucketKey(a)
-      expect(name).toMatch(/^[-/=\w]+$/)
-      expect(fromBucketKey(name)).toBe(a)
-      if (a !== b) expect(toBucketKey(b)).not.toBe(name)
+    fc.property(arbitraryKey, arbitraryKey, (key, otherKey) => {
+      const bucketKey = toBucketKey(key)
+      expect(bucketKey).toMatch(/^[-/=\w]+$/)
+      expect(fromBucketKey(bucketKey)).toBe(key)
+      if (key !== otherKey) expect(toBucketKey(otherKey)).not.toBe(bucketKey)
     }),
   )
-  expect(fromBucketKey('=61')).toBeUndefined() // a plain letter is never written so
-  expect(fromBucketKey(toBucketKey('\uFEFFkey'))).toBe('\uFEFFkey')
-  expect(fromBucketKey('=FF')).toBeUndefined()
+
+  expect(fromBucketKey('=61')).toBeUndefined() // the letter "a", which is never escaped
+  expect(fromBucketKey(toBucketKey('\uFEFFkey'))).toBe('\uFEFFkey') // Decoders drop a byte order mark by default.
+  expect(fromBucketKey('=FF')).toBeUndefined() // not valid UTF-8
 })
 
-it('a user who may not watch learns the needed permissions, and acquires by polling', async () => {
+it('a user who may not watch gets an event that names the permissions, and acquires by polling', async () => {
+  // A watch needs to create a consumer.
   const users = `authorization { users: [
     { user: all, password: p },
-    { user: blind, password: p, permissions: { publish: { deny: ["$JS.API.CONSUMER.>"] } } }
+    { user: restricted, password: p, permissions: { publish: { deny: ["$JS.API.CONSUMER.>"] } } }
   ] }`
   const server = await NatsServer.start(users)
   const { connect } = await import('@nats-io/transport-node')
-  const open = (user: string) => connect({ servers: server.url, user, pass: 'p' })
-  const [all, blind] = [await open('all'), await open('blind')]
+  const connectAs = (user: string) => connect({ servers: server.url, user, pass: 'p' })
+  const adminConnection = await connectAs('all')
+  const restrictedConnection = await connectAs('restricted')
+
   try {
-    const store = natsStore(await new Kvm(all).create('leases', { replicas: 1 }))
-    const held = ask('k')
-    await store.acquire(held)
-    const reported: unknown[] = []
+    const holderStore = natsStore(await new Kvm(adminConnection).create('leases', { replicas: 1 }))
+    const holderRequest = makeRequest('k')
+    await holderStore.acquire(holderRequest)
+    const watchErrors: unknown[] = []
     const leases = createLeases({
-      store: natsStore(await new Kvm(blind).open('leases')),
-      onEvent: (event) => event.type === 'watch-failed' && reported.push(event.cause),
+      store: natsStore(await new Kvm(restrictedConnection).open('leases')),
+      onEvent: (event) => event.type === 'watch-failed' && watchErrors.push(event.cause),
     })
+
     const waiting = leases.acquire('k', { waitMs: 60_000 })
-    await waitUntil('the report', () => reported.length > 0)
-    expect(reported[0]).toMatchObject({
+    await waitUntil('a watch-failed event', () => watchErrors.length > 0)
+    expect(watchErrors[0]).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
       message: expect.stringMatching(/^a watch in NATS failed: .*allow the user to publish/),
     })
-    await store.release({ ...held, token: 1 })
+
+    await holderStore.release({ ...holderRequest, token: 1 })
     await (await waiting).release()
     await leases.close()
   } finally {
-    await all.close()
-    await blind.close()
+    await adminConnection.close()
+    await restrictedConnection.close()
     await server.stop()
   }
 })
 
-it('a user who may not write learns the needed permissions, with the outcome none', async () => {
+it('a user who may not write gets a permanent error that names the permissions, with the outcome none', async () => {
   const users = `authorization { users: [
     { user: all, password: p },
     { user: reader, password: p, permissions: { publish: { deny: ["$KV.>"] } } }
   ] }`
   const server = await NatsServer.start(users)
   const { connect } = await import('@nats-io/transport-node')
-  const open = (user: string) => connect({ servers: server.url, user, pass: 'p' })
-  const [all, reader] = [await open('all'), await open('reader')]
+  const connectAs = (user: string) => connect({ servers: server.url, user, pass: 'p' })
+  const adminConnection = await connectAs('all')
+  const readerConnection = await connectAs('reader')
+
   try {
-    await new Kvm(all).create('leases', { replicas: 1 })
-    const store = natsStore(await new Kvm(reader).open('leases'))
-    await expect(store.acquire(ask('k'))).rejects.toMatchObject({
+    await new Kvm(adminConnection).create('leases', { replicas: 1 })
+    const store = natsStore(await new Kvm(readerConnection).open('leases'))
+
+    await expect(store.acquire(makeRequest('k'))).rejects.toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
       permanent: true,
       message: expect.stringMatching(/allow the user to publish/),
     })
   } finally {
-    await all.close()
-    await reader.close()
+    await adminConnection.close()
+    await readerConnection.close()
     await server.stop()
   }
 })

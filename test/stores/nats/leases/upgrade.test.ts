@@ -1,4 +1,4 @@
-// The entries that commit 8c1611f stored in a NATS bucket work with this version.
+// The entries that version 0.1.0 (commit 8c1611f) stored in a NATS bucket must still work with this version.
 import { it, onTestFinished } from 'vitest'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { expectGoldenLeasesUsable, readGoldenSample } from '../../shared/versioned/upgrade.js'
@@ -6,11 +6,14 @@ import { NatsFixture } from '../harness.js'
 
 it('leases that version 0.1.0 stored in NATS are read back', async () => {
   const { stored, expected } = readGoldenSample<{ key: string; value: string; revision: number }>('nats')
-  const bench = await NatsFixture.start()
-  onTestFinished(() => bench.close())
-  const bucket = await bench.createBucket('stored')
+  const fixture = await NatsFixture.start()
+  onTestFinished(() => fixture.close())
+  const bucket = await fixture.createBucket('stored')
+
   // Tokens are revisions, so each entry is rewritten until it has its original one.
-  let latest = 0
-  for (const { key, value, revision } of stored) while (latest < revision) latest = await bucket.put(key, value)
+  let lastRevision = 0
+  for (const { key, value, revision } of stored)
+    while (lastRevision < revision) lastRevision = await bucket.put(key, value)
+
   await expectGoldenLeasesUsable(natsStore(bucket), expected)
 })
