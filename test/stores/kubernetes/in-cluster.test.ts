@@ -154,6 +154,8 @@ describe('token rotation', () => {
     pod.write('token', jobsNamespace.token)
     const key = uniqueKey()
 
+    // An acquire would start with a read, which would get the 401 instead.
+    await pod.api.createNamespacedLease({ namespace, body: { metadata: { name: key }, spec: {} } })
     expect(await acquire(pod, key)).toMatchObject({ is: 'granted' })
 
     expect((await jobsNamespace.readLease(key))?.spec).toMatchObject({ leaseTransitions: 1 })
@@ -195,12 +197,13 @@ describe('requests to the API server', () => {
 
   it('an error response reaches the store with its status and Retry-After header', async () => {
     const key = uniqueKey()
-    proxy.injectFault({
-      verb: 'create',
-      is: 'refuse',
-      refusal: { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 },
-    })
+    const refusal = { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 }
+    proxy.injectFault({ verb: 'create', is: 'refuse', refusal })
     expect(await acquire(sharedPod, key)).toMatchObject({ is: 'granted' })
+
+    // This delay exceeds the call's timeout, so the store gives up. Without the header, it would retry after a second.
+    proxy.injectFault({ verb: 'get', is: 'refuse', refusal: { ...refusal, retryAfterSeconds: 30 } })
+    await expect(createStore(sharedPod).inspect(key, { timeoutMs: 20_000 })).rejects.toThrow(/is busy: try again later/)
 
     // This account gets a 403, because its Role is in another namespace.
     const forbiddenPod = mountServiceAccount(server, { name: namespace, token: (await server.namespace()).token })
@@ -298,11 +301,16 @@ describe('requests to the API server', () => {
     await holderStore.acquire(holderRequest)
 
     const leases = createLeases({ store: createStore(sharedPod) })
-    const waiting = leases.acquire(key, { waitMs: 30_000, retry: () => 25_000 })
+    const pollIntervalMs = 25_000
+    const startMs = performance.now()
+    const waiting = leases.acquire(key, { waitMs: 30_000, retry: () => pollIntervalMs })
     await waitUntil('the watch to open', () => proxy.watches === 1)
     await holderStore.release({ ...holderRequest, token: 0 })
 
-    await (await waiting).release()
+    const lease = await waiting
+    expect(performance.now() - startMs).toBeLessThan(pollIntervalMs)
+
+    await lease.release()
     await leases.close()
     await waitUntil('the watch to close', () => proxy.watches === 0)
   })
@@ -317,6 +325,7 @@ it("timeMs returns the API server's time, whether or not the key has a Lease", a
     const timeMs = await createStore(sharedPod).timeMs?.(key)
 
     // The time comes from the Date header, which has whole seconds.
+    expect(Number(timeMs) % 1_000).toBe(0)
     expect(timeMs).toBeGreaterThan(beforeMs - 1_100)
     expect(timeMs).toBeLessThanOrEqual(Date.now())
   }

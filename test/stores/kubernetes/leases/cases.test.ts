@@ -168,6 +168,7 @@ it.concurrent(
     proxy.staleLease = staleLease
 
     await firstLease.release()
+    const freeLease = await namespace.readLease(key)
     const secondLease = await secondPod.createClient().acquire(key)
 
     await expect(firstPod.createClient().acquire(key, { waitMs: 0 })).rejects.toMatchObject({ code: 'LEASE_HELD' })
@@ -178,6 +179,14 @@ it.concurrent(
     const path = `/apis/coordination.k8s.io/v1/namespaces/${namespace.name}/leases/${key}?resourceVersion=0`
     const cachedRead = (await firstPod.api.ask('GET', path)) as typeof staleLease
     expect(cachedRead?.spec?.holderIdentity).toBe(staleLease?.spec?.holderIdentity)
+
+    // Even if the cache shows the key as free, a new client sees the current holder.
+    proxy.staleLease = freeLease
+    await expect(firstPod.createClient().acquire(key, { waitMs: 0 })).rejects.toMatchObject({ code: 'LEASE_HELD' })
+    expect(await kubernetesStore(firstPod.api, { namespace: namespace.name }).inspect(key)).toMatchObject({
+      state: 'held',
+      token: secondLease.token,
+    })
   }),
 )
 

@@ -389,7 +389,9 @@ describe('responses of the API server', () => {
     const refusal = { code: 429, reason: 'TooManyRequests', retryAfterSeconds: 1 }
 
     proxy.injectFault({ verb: 'update', is: 'refuse', refusal })
+    const startMs = performance.now()
     expect(await store.renew([request])).toMatchObject([{ is: 'renewed' }])
+    expect(performance.now() - startMs).toBeGreaterThan(900) // A timer may fire a little early.
 
     proxy.injectFault({ verb: 'update', is: 'refuse', refusal: { ...refusal, retryAfterSeconds: 30 } })
     await expect(store.renew([request], { timeoutMs: 20_000 })).rejects.toThrow(/is busy: try again later/)
@@ -622,7 +624,9 @@ describe('the watch', () => {
     for (const request of holderRequests) await holderStore.acquire(request)
     const waiter = createLeases({ store: createStore(), ttlMs: 20_000 })
     const requestsBefore = proxy.requests.length
-    const waits = holderRequests.map(({ key }) => waiter.acquire(key, { waitMs: 30_000 }))
+    const pollIntervalMs = 25_000
+    const startMs = performance.now()
+    const waits = holderRequests.map(({ key }) => waiter.acquire(key, { waitMs: 30_000, retry: () => pollIntervalMs }))
     await waitUntil('the watch to open', () => proxy.watches === 1)
 
     proxy.endWatches()
@@ -630,6 +634,7 @@ describe('the watch', () => {
     for (const request of holderRequests) await holderStore.release({ ...request, token: 0 })
 
     const leases = await Promise.all(waits)
+    expect(performance.now() - startMs).toBeLessThan(pollIntervalMs)
     expect(leases.every(({ held }) => held)).toBe(true)
     expect(proxy.requests.slice(requestsBefore).filter((request) => request === 'list')).toEqual([])
 

@@ -213,13 +213,14 @@ describe('network faults', () => {
 
     proxy.cut()
     proxy.heal()
-    await waitUntil('the holder to reconnect', () =>
+    const attempt = await waitUntil('the holder to reconnect', () =>
       holder.tryAcquire('k').then(
-        () => true,
-        () => false,
+        (lease) => ({ lease }),
+        () => undefined,
       ),
     )
 
+    expect(attempt.lease).toBeNull()
     expect(secondLease.held).toBe(true)
     expect(firstLease.held).toBe(false)
     await secondLease.release()
