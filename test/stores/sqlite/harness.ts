@@ -1,4 +1,4 @@
-// Helpers for the SQLite tests. Cases are data, so that each runs on all drivers.
+// Helpers for the SQLite tests. A case is a plain object, so that it can run on every driver, also outside Vitest.
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -14,6 +14,8 @@ import {
   sqliteStore,
 } from '../../../src/stores/sqlite/index.js'
 
+const CASE_TIMEOUT_MS = 50_000
+
 export interface SqliteCase {
   readonly name: string
   run(fixture: SqliteFixture): Promise<void> | void
@@ -23,20 +25,22 @@ export interface SqliteCase {
 export interface SqliteFixture {
   readonly Database: SqliteDatabaseClass
   readonly folder: string
+  /** The lease file in `folder`. It does not exist yet when the case starts. */
   readonly path: string
-  /** Opens the store of `path`, or as the options say. */
+  /** Opens a store. `path` and `Database` default to those of the fixture. */
   createStore(options?: Partial<SqliteStoreOptions>): SqliteStore
-  /** Another program's connection to the same file. */
+  /** Opens a plain driver connection, as another program would. By default, it connects to the lease file. */
   connect(path?: string): SqliteDatabase
 }
 
-export async function runCase(one: SqliteCase, Database: SqliteDatabaseClass): Promise<void> {
+export async function runCase(testCase: SqliteCase, Database: SqliteDatabaseClass): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-sqlite-'))
   const path = join(folder, 'leases.db')
   const stores: SqliteStore[] = []
   const connections: SqliteDatabase[] = []
+
   try {
-    await inTime(one, {
+    await runWithTimeout(testCase, {
       Database,
       folder,
       path,
@@ -45,33 +49,32 @@ export async function runCase(one: SqliteCase, Database: SqliteDatabaseClass): P
         stores.push(store)
         return store
       },
-      connect(of = path) {
-        const db = new Database(of)
+      connect(filePath = path) {
+        const db = new Database(filePath)
         connections.push(db)
         return db
       },
     })
   } finally {
     for (const store of stores) await store.close()
+    // A case may have closed its connection. The drivers report that in either `open` or `isOpen`.
     for (const db of connections) if (db.open !== false && db.isOpen !== false) db.close()
     rmSync(folder, { recursive: true, force: true })
   }
 }
 
-/** A case that hangs fails, also where no test runner watches over it. */
-async function inTime(one: SqliteCase, fixture: SqliteFixture): Promise<void> {
+/** Fails a case that hangs, since run-cases.ts has no test runner to enforce a timeout. */
+async function runWithTimeout(testCase: SqliteCase, fixture: SqliteFixture): Promise<void> {
   let timer: NodeJS.Timeout | undefined
-  const late = new Promise<never>((_, reject) => {
-    timer = setTimeout(() => reject(new Error(`not done within ${CASE_MS} ms`)), CASE_MS)
+  const timeout = new Promise<never>((_, reject) => {
+    timer = setTimeout(() => reject(new Error(`not done within ${CASE_TIMEOUT_MS} ms`)), CASE_TIMEOUT_MS)
   })
   try {
-    await Promise.race([one.run(fixture), late])
+    await Promise.race([testCase.run(fixture), timeout])
   } finally {
     clearTimeout(timer)
   }
 }
-
-const CASE_MS = 50_000
 
 /** Matches a StoreError with the outcome `none` and this message. */
 export const matchNotApplied = (pattern: RegExp) => (error: unknown) => {
@@ -81,12 +84,16 @@ export const matchNotApplied = (pattern: RegExp) => (error: unknown) => {
   return true
 }
 
-export const makeAcquireRequest = (key: string, claim: string, more: Partial<AcquireRequest> = {}): AcquireRequest => ({
+export const makeAcquireRequest = (
+  key: string,
+  claim: string,
+  overrides: Partial<AcquireRequest> = {},
+): AcquireRequest => ({
   key,
   claim,
   holder: `holder of ${claim}`,
   ttlMs: 30_000,
-  ...more,
+  ...overrides,
 })
 
 export const makeGrant = (key: string, claim: string, token = 1): Grant => ({
@@ -96,7 +103,7 @@ export const makeGrant = (key: string, claim: string, token = 1): Grant => ({
   holder: `holder of ${claim}`,
 })
 
-/** This machine's clock, whose time of day can be set. */
+/** The system clock, with a wall time that is shifted by `shiftMs`. Timers and monotonic time are not affected. */
 export class SettableClock implements Clock {
   shiftMs = 0
   readonly monoMs = systemClock.monoMs
@@ -106,7 +113,7 @@ export class SettableClock implements Clock {
   }
 }
 
-/** The longest time for which timers could not fire while `run` went on. */
+/** Returns the longest time for which the event loop was blocked during `run`. */
 export async function measureLongestBlockMs(run: () => Promise<unknown>): Promise<number> {
   let lastMs = performance.now()
   let longestMs = 0
@@ -114,6 +121,7 @@ export async function measureLongestBlockMs(run: () => Promise<unknown>): Promis
     longestMs = Math.max(longestMs, performance.now() - lastMs)
     lastMs = performance.now()
   }
+
   const timer = setInterval(measure, 5)
   await run()
   clearInterval(timer)
@@ -122,10 +130,13 @@ export async function measureLongestBlockMs(run: () => Promise<unknown>): Promis
 }
 
 /**
- * A driver whose statements can be made to fail. `failing` gets the text of a statement about to run, and throws or
- * not.
+ * Wraps a driver, so that `beforeStatement` gets the SQL of each prepared statement just before it runs. The callback
+ * can record the SQL, or throw to make the statement fail. It does not see calls of `exec`.
  */
-export function createFaultyDriver(Database: SqliteDatabaseClass, failing: (sql: string) => void): SqliteDatabaseClass {
+export function createFaultyDriver(
+  Database: SqliteDatabaseClass,
+  beforeStatement: (sql: string) => void,
+): SqliteDatabaseClass {
   return class extends Database {
     override prepare(sql: string) {
       const statement = super.prepare(sql)
@@ -133,17 +144,17 @@ export function createFaultyDriver(Database: SqliteDatabaseClass, failing: (sql:
       for (const name of ['run', 'get', 'all', 'raw', 'setReturnArrays'] as const) {
         const method = statement[name] as ((...values: unknown[]) => unknown) | undefined
         if (method === undefined) continue
-        const value = (...values: unknown[]) => {
-          if (name === 'run' || name === 'get' || name === 'all') failing(sql)
+        const wrappedMethod = (...values: unknown[]) => {
+          if (name === 'run' || name === 'get' || name === 'all') beforeStatement(sql)
           return method.apply(statement, values)
         }
-        Object.defineProperty(wrapped, name, { value }) // some drivers have read-only methods
+        Object.defineProperty(wrapped, name, { value: wrappedMethod }) // some drivers have read-only methods
       }
       return wrapped
     }
   }
 }
 
-/** An error as the drivers throw it. */
+/** Creates an error as the drivers throw it. `code` is the name of SQLite's result code, and `errcode` its number. */
 export const makeDriverError = (message: string, code: string, errcode: number): Error =>
   Object.assign(new Error(message), { code, errcode })

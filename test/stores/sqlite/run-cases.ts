@@ -1,5 +1,5 @@
-// Runs the cases on one driver outside the test runner: `run-cases.ts node:sqlite` under a Node that has it. Prints for
-// each case its name and what went wrong, as JSON.
+// Runs the cases on one driver outside the test runner, for example `run-cases.ts node:sqlite` under a newer Node.
+// Prints a JSON list with the title and the error of each case. The error is '' if the case passed.
 
 import { busyCases } from './driver/busy-cases.js'
 import { clockOffsetCases } from './driver/clock-offset-cases.js'
@@ -12,25 +12,26 @@ import { pruningCases } from './leases/pruning-cases.js'
 import { storeCases } from './leases/store-cases.js'
 
 const Database = await loadDriver(process.argv[2] as DriverName)
-// A case that fails leaves calls behind, which fail in turn when its stores are closed: only the first failure counts.
+
+// A failed case can leave pending calls, which reject when its stores are closed. Only the first failure counts.
 process.on('unhandledRejection', () => {})
 
-const results: [string, string][] = []
+const results: [title: string, failure: string][] = []
 for (const [suite, cases] of [
   ['store', storeCases],
-  ['refused as busy', busyCases],
+  ['BUSY errors', busyCases],
   ['fence', fenceCases],
-  ['healing', healingCases],
-  ['offset', clockOffsetCases],
+  ['table repair', healingCases],
+  ['clock offset', clockOffsetCases],
   ['pruning', pruningCases],
   ['fast path', fastPathCases],
 ] as const) {
-  for (const one of cases) {
-    const failure = await Promise.resolve(runCase(one, Database)).then(
+  for (const testCase of cases) {
+    const failure = await Promise.resolve(runCase(testCase, Database)).then(
       () => '',
       (error) => (error instanceof Error ? (error.stack ?? error.message) : String(error)),
     )
-    results.push([`${suite} ${one.name}`, failure])
+    results.push([`${suite} ${testCase.name}`, failure])
   }
 }
 console.log(JSON.stringify(results))

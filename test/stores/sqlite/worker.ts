@@ -1,4 +1,5 @@
-// A child process of the tests. It runs one of the jobs below on a shared file, and prints the results as JSON lines.
+// The child process of leases/processes.test.ts. It runs one of the jobs below on a shared file, and prints the results
+// as JSON lines.
 import { closeSync, existsSync, openSync, unlinkSync } from 'node:fs'
 import { StoreError } from '../../../src/core/errors.js'
 import { systemRandom } from '../../../src/core/random.js'
@@ -14,87 +15,97 @@ export interface WorkerTask {
 }
 
 const task: WorkerTask = JSON.parse(process.argv[2] ?? '')
-const say = (value: unknown) => process.stdout.write(`${JSON.stringify(value)}\n`)
-const request = (key: string) => ({ key, claim: systemRandom.claim(), holder: task.name, ttlMs: 30_000 })
+const print = (value: unknown) => process.stdout.write(`${JSON.stringify(value)}\n`)
+const makeRequest = (key: string) => ({ key, claim: systemRandom.claim(), holder: task.name, ttlMs: 30_000 })
 
 /** Waits in the queue of the store until the key is granted. */
-async function acquire(store: SqliteStore, key: string) {
-  const asked = { ...request(key), queue: { pollMs: 1_000 } }
+async function acquireWhenFree(store: SqliteStore, key: string) {
+  const request = { ...makeRequest(key), queue: { pollMs: 1_000 } }
   while (true) {
-    const answer = await store.acquire(asked)
-    if (answer.is === 'granted') return { key, claim: asked.claim, holder: task.name, token: answer.token }
-    const end = AbortSignal.timeout(Math.min(answer.remainingMs, 400))
-    for await (const _ of store.watch(key, { claim: asked.claim, signal: end })) break
+    const answer = await store.acquire(request)
+    if (answer.is === 'granted') return { key, claim: request.claim, holder: task.name, token: answer.token }
+
+    const timeout = AbortSignal.timeout(Math.min(answer.remainingMs, 400))
+    for await (const _ of store.watch(key, { claim: request.claim, signal: timeout })) break
   }
 }
 
 const jobs = {
-  /** All at once on a file that is not there yet. */
+  /** Opens the store and acquires its own key. Several workers do so concurrently on a file that does not exist yet. */
   async open() {
     const store = sqliteStore({ path: task.path, Database })
-    say((await store.acquire(request(task.name))).is)
+    print((await store.acquire(makeRequest(task.name))).is)
     await store.close()
   },
 
-  /** Holds the one key again and again; a marker file shows two holders. */
+  /**
+   * Acquires and releases the same key repeatedly. Each holder creates a marker file, so an existing marker or a failed
+   * renewal counts as an overlap of two holders.
+   */
   async contend() {
     const store = sqliteStore({ path: task.path, Database })
     const marker = `${task.path}.marker`
     let overlaps = 0
     const tokens: number[] = []
+
     for (let round = 0; round < task.rounds; round++) {
-      const grant = await acquire(store, 'shared')
+      const grant = await acquireWhenFree(store, 'shared')
       try {
         closeSync(openSync(marker, 'wx'))
       } catch {
         overlaps++
       }
-      const [renewed] = await store.renew([{ key: 'shared', claim: grant.claim, ttlMs: 30_000 }])
-      if (renewed?.is !== 'renewed') overlaps++
+      const [renewal] = await store.renew([{ key: 'shared', claim: grant.claim, ttlMs: 30_000 }])
+      if (renewal?.is !== 'renewed') overlaps++
       tokens.push(grant.token)
       if (existsSync(marker)) unlinkSync(marker)
       await store.release(grant)
     }
+
     await store.close()
-    say({ overlaps, tokens })
+    print({ overlaps, tokens })
   },
 
-  /** Writes until it is killed, and prints each grant. */
+  /** Writes until it is killed, and prints its progress every 20 rounds. */
   async write() {
     const store = sqliteStore({ path: task.path, Database })
     for (let round = 0; ; round++) {
-      const grant = { ...request(`${task.name}/${round % 50}`), token: 1 }
+      const grant = { ...makeRequest(`${task.name}/${round % 50}`), token: 1 }
       await store.acquire(grant)
       if (round % 2 === 0) await store.release(grant)
-      if (round % 20 === 0) say(round)
+      if (round % 20 === 0) print(round)
     }
   },
 
-  /** Uses everything once and does not close: the process must end by itself (G9). */
+  /** Acquires, watches and releases a key, but does not close the store. The process must still exit (G9). */
   async end() {
     const store = sqliteStore({ path: task.path, Database })
-    const grant = { ...request('k'), token: 1 }
+    const grant = { ...makeRequest('k'), token: 1 }
     await store.acquire(grant)
-    const end = new AbortController()
-    const watch = store.watch('k', { claim: 'other', signal: end.signal })
-    const watched = (async () => {
+
+    const watchController = new AbortController()
+    const watch = store.watch('k', { claim: 'other', signal: watchController.signal })
+    const wakeUp = (async () => {
       for await (const _ of watch) break
     })()
+
     await store.release(grant)
-    await watched
-    end.abort()
-    say('done')
+    await wakeUp
+    watchController.abort()
+    print('done')
   },
 
-  /** As a user who may not write the file. */
+  /** Tries to acquire a key in a read-only file, and prints the error. */
   async unwritable() {
+    // Root ignores file permissions, so switch to the user `nobody`.
     if (process.getuid?.() === 0) process.setuid?.(65_534)
+
     try {
       const store = sqliteStore({ path: task.path, Database })
-      await store.acquire(request('k'))
-      say('written')
+      await store.acquire(makeRequest('k'))
+      print('written')
     } catch (error) {
-      say(error instanceof StoreError ? { outcome: error.outcome, message: error.message } : String(error))
+      print(error instanceof StoreError ? { outcome: error.outcome, message: error.message } : String(error))
     }
   },
 }

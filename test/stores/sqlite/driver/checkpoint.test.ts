@@ -1,5 +1,5 @@
-// An SQLite that can lose committed writes copies its log back only while no other connection can write (version.ts
-// says why).
+// libsql has an SQLite version that can lose committed writes during a checkpoint (see version.ts). On such a version,
+// the store must checkpoint the write-ahead log only while no other connection can write.
 import { statSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import Libsql from 'libsql'
@@ -11,68 +11,83 @@ import { makeAcquireRequest, runCase, type SqliteFixture } from '../harness.js'
 
 const MIB = 1024 ** 2
 
-/** A driver that says of each checkpoint whether another connection could write meanwhile. */
-function watched({ connect: raw }: SqliteFixture, seen: string[]): SqliteDatabaseClass {
+/** Wraps libsql. Before each checkpoint, another connection tries to take the write lock, and logs its result. */
+function createProbingDriver({ connect }: SqliteFixture, lockAttempts: string[]): SqliteDatabaseClass {
   return class extends (Libsql as SqliteDatabaseClass) {
     override exec(sql: string): unknown {
       if (!sql.includes('wal_checkpoint')) return super.exec(sql)
-      const other = raw()
+
+      const other = connect()
       try {
         other.exec('BEGIN IMMEDIATE')
         other.exec('ROLLBACK')
-        seen.push('others can write')
+        lockAttempts.push('others can write')
       } catch (error) {
-        seen.push(String((error as { code?: unknown }).code))
+        lockAttempts.push(String((error as { code?: unknown }).code))
       }
       return super.exec(sql)
     }
   }
 }
 
-it('checkpoints come while the write lock is held, and the log does not grow without end', () =>
+it('under constant writes, each checkpoint runs with the write lock held, and the log stays bounded', () =>
   runCase(
     {
       name: 'checkpoints',
       async run(fixture) {
-        const seen: string[] = []
-        const store = fixture.createStore({ Database: watched(fixture, seen) })
-        const logBytes = () => statSync(`${fixture.path}-wal`).size
-        let [round, most] = [0, 0]
+        const lockAttempts: string[] = []
+        const store = fixture.createStore({ Database: createProbingDriver(fixture, lockAttempts) })
+        const readLogBytes = () => statSync(`${fixture.path}-wal`).size
+
+        let round = 0
+        let maxLogBytes = 0
         await pollRapidlyUntil('the log has been checkpointed', async () => {
+          // The large `meta` makes the log grow quickly.
           const claim = `claim ${round++}`
           const keys = Array.from({ length: 100 }, (_, index) => `key ${index}`)
           await Promise.all(
             keys.map((key) => store.acquire(makeAcquireRequest(key, claim, { meta: 'x'.repeat(4_000) }))),
           )
           await Promise.all(keys.map((key) => store.release({ key, claim, token: 0, holder: '' })))
-          most = Math.max(most, logBytes())
-          return seen.length >= 3
+          maxLogBytes = Math.max(maxLogBytes, readLogBytes())
+          return lockAttempts.length >= 3
         })
-        expect(new Set(seen)).toEqual(new Set(['SQLITE_BUSY']))
-        expect(most).toBeLessThan(64 * MIB)
+
+        expect(new Set(lockAttempts)).toEqual(new Set(['SQLITE_BUSY']))
+        expect(maxLogBytes).toBeLessThan(64 * MIB)
+
+        // SQLite truncates the log at the first write after a checkpoint.
         await store.acquire(makeAcquireRequest('last', 'c'))
-        expect(logBytes()).toBeLessThan(2 * WAL_CHECKPOINT_BYTES)
+        expect(readLogBytes()).toBeLessThan(2 * WAL_CHECKPOINT_BYTES)
       },
     },
     Libsql,
   ))
 
-it.each(['leases.db', 'link.db'])('the log that short-lived clients leave is copied back through %s', (name) =>
+it.each(['leases.db', 'link.db'])('opening %s checkpoints a large log left by earlier clients', (fileName) =>
   runCase(
     {
       name: 'short-lived clients',
       async run(fixture) {
-        const idle = fixture.createStore() // as long as it is open, closing the others makes no checkpoint
-        await idle.acquire(makeAcquireRequest('idle', 'c'))
+        // SQLite checkpoints when the last connection closes, which this open store prevents.
+        const idleStore = fixture.createStore()
+        await idleStore.acquire(makeAcquireRequest('idle', 'c'))
+
+        // Writes 12 MB with automatic checkpoints off, so that a checkpoint is due.
         const other = fixture.connect()
         other.exec('PRAGMA wal_autocheckpoint = 0; CREATE TABLE filler (text TEXT)')
         for (let index = 0; index < 12; index++) {
           other.exec('INSERT INTO filler VALUES (hex(zeroblob(500000)))')
         }
-        const seen: string[] = []
+
+        const lockAttempts: string[] = []
         symlinkSync(fixture.path, join(fixture.folder, 'link.db'))
-        fixture.createStore({ path: join(fixture.folder, name), Database: watched(fixture, seen) })
-        expect(seen).toEqual(['SQLITE_BUSY'])
+        fixture.createStore({
+          path: join(fixture.folder, fileName),
+          Database: createProbingDriver(fixture, lockAttempts),
+        })
+
+        expect(lockAttempts).toEqual(['SQLITE_BUSY'])
       },
     },
     Libsql,

@@ -4,14 +4,18 @@ import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteRecords, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
 import { makeAcquireRequest, makeGrant, SettableClock, type SqliteCase } from '../harness.js'
 
-/** The messages of the repairs that are reported during `run`. Repeats are counted per clock, so each case has its own. */
-async function repairsDuring(run: () => unknown): Promise<string[]> {
+/**
+ * Returns the messages of the repair warnings that are emitted during `run`. Holdfast suppresses repeated warnings per
+ * clock, so each case uses its own clock.
+ */
+async function captureRepairWarnings(run: () => unknown): Promise<string[]> {
   const messages: string[] = []
   const listener = (warning: Error & { code?: string }) => {
-    // The count of an earlier case's repeats is printed a minute later, during whichever case then runs.
-    const isCount = /^\d+ more times? /.test(warning.message)
-    if (warning.code === 'HOLDFAST_TABLES_REPAIRED' && !isCount) messages.push(warning.message)
+    // Suppressed repeats are summarized a minute later, so the summary of an earlier case can arrive during this one.
+    const isRepeatSummary = /^\d+ more times? /.test(warning.message)
+    if (warning.code === 'HOLDFAST_TABLES_REPAIRED' && !isRepeatSummary) messages.push(warning.message)
   }
+
   await new Promise((resolve) => setImmediate(resolve)) // Lets the warnings of the previous case pass.
   process.on('warning', listener)
   try {
@@ -23,12 +27,13 @@ async function repairsDuring(run: () => unknown): Promise<string[]> {
   return messages
 }
 
-function assertOneRepair(repairs: readonly string[], table: string): void {
-  assert.equal(repairs.length, 1, repairs.join('\n'))
-  assert.match(repairs[0] ?? '', new RegExp(`data was lost: .*${table}`))
+function assertOneRepairWarning(warnings: readonly string[], table: string): void {
+  assert.equal(warnings.length, 1, warnings.join('\n'))
+  assert.match(warnings[0] ?? '', new RegExp(`data was lost: .*${table}`))
 }
 
-const DAMAGES = [
+/** Each way to damage the file, the tables that the warning must name, and the result of the holder's next renewal. */
+const DAMAGE_SCENARIOS = [
   { sql: 'DROP TABLE holdfast_lease', table: 'holdfast_lease', renewal: 'lost' },
   { sql: 'DROP TABLE holdfast_file', table: 'holdfast_file', renewal: 'renewed' },
   { sql: 'DELETE FROM holdfast_file', table: 'holdfast_file', renewal: 'renewed' },
@@ -40,48 +45,56 @@ const DAMAGES = [
   },
 ]
 
-const PROCESSES = ['the same process', 'a new process']
-const order = { key: 'order', fingerprint: 'f' }
+/** A new process is simulated by closing the store before the damage, and opening another one afterwards. */
+const REPAIRING_PROCESSES = ['the same process', 'a new process']
+const onceOptions = { key: 'order', fingerprint: 'f' }
 
-const leaseCases = DAMAGES.flatMap(({ sql, table, renewal }) =>
-  PROCESSES.map(
-    (where): SqliteCase => ({
-      name: `after "${sql}" ${where} repairs the file, reports it once, and grants a higher token`,
-      async run({ createStore: open, connect: raw }) {
+const leaseCases = DAMAGE_SCENARIOS.flatMap(({ sql, table, renewal }) =>
+  REPAIRING_PROCESSES.map(
+    (repairingProcess): SqliteCase => ({
+      name: `after "${sql}", ${repairingProcess} repairs the file, reports it once, and grants a higher token`,
+      async run({ createStore, connect }) {
         const clock = new SettableClock()
-        let store = open({ clock })
-        const first = await store.acquire(makeAcquireRequest('k', 'a'))
-        if (where === 'a new process') await store.close()
-        raw().exec(sql)
+        let store = createStore({ clock })
+        const firstGrant = await store.acquire(makeAcquireRequest('k', 'a'))
+        if (repairingProcess === 'a new process') await store.close()
+
+        connect().exec(sql)
+        // Once the row is lost, only the clock can make the next token higher than the first.
         clock.shiftMs = 2
-        const repairs = await repairsDuring(async () => {
-          if (where === 'a new process') store = open({ clock })
+        const warnings = await captureRepairWarnings(async () => {
+          if (repairingProcess === 'a new process') store = createStore({ clock })
           assert.equal((await store.renew([makeAcquireRequest('k', 'a')]))[0]?.is, renewal)
           await store.release(makeGrant('k', 'a'))
-          const second = await store.acquire(makeAcquireRequest('k', 'b'))
-          assert.ok(second.is === 'granted' && second.token > first.token)
+          const secondGrant = await store.acquire(makeAcquireRequest('k', 'b'))
+          assert.ok(secondGrant.is === 'granted')
+          assert.ok(secondGrant.token > firstGrant.token)
         })
-        assertOneRepair(repairs, table)
+
+        assertOneRepairWarning(warnings, table)
       },
     }),
   ),
 )
 
-const recordCases = PROCESSES.map(
-  (where): SqliteCase => ({
-    name: `after the table of the records is dropped ${where} creates it again and reports the loss once`,
-    async run({ path, Database, connect: raw }) {
+const recordCases = REPAIRING_PROCESSES.map(
+  (repairingProcess): SqliteCase => ({
+    name: `after the records table is dropped, ${repairingProcess} creates it again and reports the loss once`,
+    async run({ path, Database, connect }) {
       const clock = new SettableClock()
       let records = sqliteRecords({ path, Database, clock })
-      await once(records, order, () => 1)
-      if (where === 'a new process') await records.close()
-      raw().exec('DROP TABLE holdfast_record')
-      const repairs = await repairsDuring(async () => {
-        if (where === 'a new process') records = sqliteRecords({ path, Database, clock })
-        assert.equal(await once(records, order, () => 2), 2)
-        assert.equal(await once(records, order, () => 3), 2)
+      await once(records, onceOptions, () => 1)
+      if (repairingProcess === 'a new process') await records.close()
+
+      connect().exec('DROP TABLE holdfast_record')
+      const warnings = await captureRepairWarnings(async () => {
+        if (repairingProcess === 'a new process') records = sqliteRecords({ path, Database, clock })
+        // The first result is lost, so the function runs again. Its new result is stored and replayed.
+        assert.equal(await once(records, onceOptions, () => 2), 2)
+        assert.equal(await once(records, onceOptions, () => 3), 2)
       }).finally(() => records.close())
-      assertOneRepair(repairs, 'holdfast_record')
+
+      assertOneRepairWarning(warnings, 'holdfast_record')
     },
   }),
 )
@@ -90,59 +103,74 @@ export const healingCases: readonly SqliteCase[] = [
   ...leaseCases,
   ...recordCases,
   {
-    name: 'an acquire, an inspection and a listing each succeed as the first call after a drop',
-    async run({ createStore: open, connect: raw }) {
-      const [store, db] = [open({ clock: new SettableClock() }), raw()]
+    name: 'inspect, acquire and list each succeed as the first call after a table was dropped or emptied',
+    async run({ createStore, connect }) {
+      const store = createStore({ clock: new SettableClock() })
+      const db = connect()
+
       db.exec('DROP TABLE holdfast_lease')
       assert.equal(await store.inspect('k'), null)
+
       db.exec('DROP TABLE holdfast_lease')
       assert.equal((await store.acquire(makeAcquireRequest('k', 'a'))).is, 'granted')
+
       db.exec('DELETE FROM holdfast_file')
-      const listed = []
-      for await (const { key } of store.list()) listed.push(key)
-      assert.deepEqual(listed, ['k'])
+      const listedKeys = []
+      for await (const { key } of store.list()) listedKeys.push(key)
+      assert.deepEqual(listedKeys, ['k'])
     },
   },
   {
     name: 'a first installation reports no repair, also after its transaction was rolled back',
-    async run({ createStore: open, connect: raw, path, folder, Database }) {
-      const repairs = await repairsDuring(async () => {
+    async run({ createStore, connect, path, folder, Database }) {
+      const warnings = await captureRepairWarnings(async () => {
         const clock = new SettableClock()
-        await open({ clock }).acquire(makeAcquireRequest('k', 'a'))
+        await createStore({ clock }).acquire(makeAcquireRequest('k', 'a'))
         const records = sqliteRecords({ path, Database, clock })
-        await once(records, order, () => 1).finally(() => records.close())
-        const db = raw(`${folder}/application.db`)
-        const [fence, inTransaction] = [sqliteFence({ table: 'new_fence' }), sqliteTransactionRecords({ clock })]
-        for (const end of ['ROLLBACK', 'COMMIT']) {
+        await once(records, onceOptions, () => 1).finally(() => records.close())
+
+        const db = connect(`${folder}/application.db`)
+        const fence = sqliteFence({ table: 'new_fence' })
+        const transactionRecords = sqliteTransactionRecords({ clock })
+        for (const endStatement of ['ROLLBACK', 'COMMIT']) {
           db.exec('BEGIN')
           fence.admit(db, [makeGrant('k', 'a'), makeGrant('other', 'a')])
-          onceInTransaction(db, inTransaction, order, () => 1)
-          db.exec(end)
+          onceInTransaction(db, transactionRecords, onceOptions, () => 1)
+          db.exec(endStatement)
         }
       })
-      assert.deepEqual(repairs, [])
+
+      assert.deepEqual(warnings, [])
     },
   },
   {
-    name: "a dropped table of records in the application's database is created again, and the loss is reported",
-    async run({ connect: raw }) {
-      const [db, records] = [raw(), sqliteTransactionRecords({ clock: new SettableClock() })]
+    name: "a dropped records table in the application's database is created again, and the loss is reported",
+    async run({ connect }) {
+      const db = connect()
+      const records = sqliteTransactionRecords({ clock: new SettableClock() })
       db.exec('BEGIN')
-      onceInTransaction(db, records, order, () => 1)
+      onceInTransaction(db, records, onceOptions, () => 1)
       db.exec('COMMIT; DROP TABLE holdfast_record; BEGIN')
-      const repairs = await repairsDuring(() => onceInTransaction(db, records, order, () => 2))
+
+      const warnings = await captureRepairWarnings(() => onceInTransaction(db, records, onceOptions, () => 2))
       db.exec('COMMIT')
-      assertOneRepair(repairs, 'holdfast_record')
+
+      assertOneRepairWarning(warnings, 'holdfast_record')
     },
   },
   {
-    name: 'a dropped table of a fence is created again, and the loss is reported',
-    async run({ connect: raw, folder }) {
-      const table = `fence_${folder.slice(-6)}` // A fence has no clock of its own, so its repeats are counted by name.
-      const [db, fence] = [raw(), sqliteFence({ table })]
+    name: 'a dropped fence table is created again, and the loss is reported',
+    async run({ connect, folder }) {
+      // A fence has no clock of its own, so only a unique table name keeps its warning from being suppressed.
+      const table = `fence_${folder.slice(-6)}`
+      const db = connect()
+      const fence = sqliteFence({ table })
       fence.transaction(db, makeGrant('k', 'a', 5))
       db.exec(`DROP TABLE ${table}`)
-      assertOneRepair(await repairsDuring(() => fence.transaction(db, makeGrant('k', 'b', 6))), table)
+
+      const warnings = await captureRepairWarnings(() => fence.transaction(db, makeGrant('k', 'b', 6)))
+
+      assertOneRepairWarning(warnings, table)
       assert.throws(() => fence.transaction(db, makeGrant('k', 'a', 5)), { name: 'StaleTokenError' })
     },
   },

@@ -1,4 +1,5 @@
-// Opening the file: invalid options, foreign files, and several processes that create it at once.
+// Covers opening the lease file: invalid options, files that the store cannot use, the stored format, and several
+// processes that create the file concurrently.
 import assert from 'node:assert/strict'
 import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -7,104 +8,113 @@ import { type SqliteDatabase, type SqliteStore, sqliteStore } from '../../../../
 import { SCHEMA } from '../../../../src/stores/sqlite/leases/schema.js'
 import { createFaultyDriver, makeAcquireRequest, matchNotApplied, type SqliteCase } from '../harness.js'
 
-/** The schema as text, settings included. */
-function schemaOf(db: SqliteDatabase): string {
+/** Returns the file's settings and tables as SQL, in the layout of the golden file. */
+function dumpSchema(db: SqliteDatabase): string {
   const tables = db.prepare('SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY rowid').all() as {
     sql: string
   }[]
-  const pragma = (name: string) => Object.values(db.prepare(`PRAGMA ${name}`).get() as object)[0]
+  const readPragma = (name: string) => Object.values(db.prepare(`PRAGMA ${name}`).get() as object)[0]
   const settings = ['page_size', 'journal_mode', 'application_id', 'user_version'].map(
-    (name) => `PRAGMA ${name} = ${pragma(name)};\n`,
+    (name) => `PRAGMA ${name} = ${readPragma(name)};\n`,
   )
   return `${settings.join('')}${tables.map(({ sql }) => `${sql};\n`).join('')}`
 }
 
 export const openFileCases: SqliteCase[] = [
   {
-    name: 'an invalid Database option is refused with the names of the supported drivers',
-    run({ path, Database, connect: raw }) {
-      class Later {
+    name: 'an invalid Database option is rejected with the names of the supported drivers',
+    run({ path, Database, connect }) {
+      class AsyncDriver {
         prepare() {
           return Promise.resolve({})
         }
         exec() {}
         close() {}
       }
-      for (const wrong of [null, 'libsql', {}, { default: Database }, raw(), class {}, Later]) {
+
+      for (const invalid of [null, 'libsql', {}, { default: Database }, connect(), class {}, AsyncDriver]) {
         assert.throws(
-          () => sqliteStore({ path, Database: wrong as never }),
+          () => sqliteStore({ path, Database: invalid as never }),
           /Database must be the class of .*better-sqlite3 or libsql/,
         )
       }
     },
   },
   {
-    name: 'refuses a path that is no file, a directory that is missing, and options that cannot be right',
+    name: 'a path that names no file, a missing directory and invalid options are rejected, and no file is created',
     run({ Database, folder, path }) {
-      for (const wrong of [undefined, '', 7, ':memory:', 'file::memory:?cache=shared', 'libsql://example.org']) {
-        assert.throws(() => sqliteStore({ path: wrong as never, Database }), /path must be the path of a file/)
+      for (const invalid of [undefined, '', 7, ':memory:', 'file::memory:?cache=shared', 'libsql://example.org']) {
+        assert.throws(() => sqliteStore({ path: invalid as never, Database }), /path must be the path of a file/)
       }
       assert.throws(
         () => sqliteStore({ path: join(folder, 'no/leases.db'), Database }),
         /directory that exists: create it with mkdirSync/,
       )
+
       assert.throws(
         () => sqliteStore({ path, Database, synchronous: 'off' as never }),
         /synchronous must be 'normal' or 'full'; got "off"/,
       )
-      for (const wrong of [Number.NaN, -1, '5' as never]) {
-        assert.throws(() => sqliteStore({ path, Database, retentionMs: wrong }), /retentionMs must be a number of ms/)
-        assert.throws(() => sqliteStore({ path, Database, endedRetentionMs: wrong }), /endedRetentionMs must be/)
+      for (const invalid of [Number.NaN, -1, '5' as never]) {
+        assert.throws(() => sqliteStore({ path, Database, retentionMs: invalid }), /retentionMs must be a number of ms/)
+        assert.throws(() => sqliteStore({ path, Database, endedRetentionMs: invalid }), /endedRetentionMs must be/)
       }
+
       assert.equal(existsSync(path), false)
     },
   },
   {
-    name: 'refuses a file that is no database, one of another application, one of a newer version, and a directory',
-    run({ createStore: open, connect: raw, folder }) {
-      const junk = join(folder, 'junk.db')
-      writeFileSync(junk, 'this is a text of some length, and no database at all. '.repeat(40))
+    name: 'a text file, the database of another application, a newer format and a directory are each rejected',
+    run({ createStore, connect, folder }) {
+      const textFilePath = join(folder, 'junk.db')
+      writeFileSync(textFilePath, 'this is a text of some length, and no database at all. '.repeat(40))
       assert.throws(
-        () => open({ path: junk }),
+        () => createStore({ path: textFilePath }),
         matchNotApplied(/junk\.db is not an SQLite database: use a separate file for Holdfast/),
       )
 
-      const others = join(folder, 'shop.db')
-      raw(others).exec('CREATE TABLE invoice (id INTEGER)')
+      const applicationPath = join(folder, 'shop.db')
+      connect(applicationPath).exec('CREATE TABLE invoice (id INTEGER)')
       assert.throws(
-        () => open({ path: others }),
+        () => createStore({ path: applicationPath }),
         (error) => error instanceof InvalidArgumentError && /must be a separate file/.test(error.message),
       )
 
-      open({ path: join(folder, 'newer.db') })
-      raw(join(folder, 'newer.db')).exec('PRAGMA user_version = 2')
+      createStore({ path: join(folder, 'newer.db') })
+      connect(join(folder, 'newer.db')).exec('PRAGMA user_version = 2')
       assert.throws(
-        () => open({ path: join(folder, 'newer.db') }),
+        () => createStore({ path: join(folder, 'newer.db') }),
         matchNotApplied(/has format 2, but this version of Holdfast supports only 1: upgrade Holdfast/),
       )
 
       mkdirSync(join(folder, 'folder.db'))
-      assert.throws(() => open({ path: join(folder, 'folder.db') }), matchNotApplied(/folder\.db cannot be opened/))
+      assert.throws(
+        () => createStore({ path: join(folder, 'folder.db') }),
+        matchNotApplied(/folder\.db cannot be opened/),
+      )
     },
   },
   {
-    name: 'the stored format is that of the golden file',
-    async run({ createStore: open, connect: raw, path }) {
-      const golden = readFileSync(new URL('../golden/format-1.sql', import.meta.url), 'utf8')
-      const [schema = '', rows = ''] = golden.split('-- rows\n')
-      const store = open()
-      assert.equal(schemaOf(raw()), schema)
+    name: 'a new file has the schema of the golden file, and the rows of the golden file are read correctly',
+    async run({ createStore, connect, path }) {
+      const goldenSql = readFileSync(new URL('../golden/format-1.sql', import.meta.url), 'utf8')
+      const [schema = '', rows = ''] = goldenSql.split('-- rows\n')
 
+      const store = createStore()
+      assert.equal(dumpSchema(connect()), schema)
+
+      // Replaces the file with one that is built from the golden SQL.
       await store.close()
       rmSync(path)
-      const db = raw()
+      const db = connect()
       db.exec(schema)
       db.exec(rows)
-      const read = open()
-      const shown = await read.inspect('golden')
-      assert.ok(shown !== null)
-      const { heldMs, remainingMs, waiters, ...rest } = shown
-      assert.deepEqual(rest, {
+      const goldenStore = createStore()
+
+      const record = await goldenStore.inspect('golden')
+      assert.ok(record !== null)
+      const { heldMs, remainingMs, waiters, ...otherFields } = record
+      assert.deepEqual(otherFields, {
         key: 'golden',
         state: 'held',
         holder: 'host:1',
@@ -115,80 +125,96 @@ export const openFileCases: SqliteCase[] = [
         revoked: false,
         meta: { job: 'report' },
       })
-      assert.ok(heldMs >= 0 && remainingMs > 0)
+      assert.ok(heldMs >= 0)
+      assert.ok(remainingMs > 0)
       assert.deepEqual(
         waiters.map(({ holder }) => holder),
         ['host:2'],
       )
-      for (const ended of ['claim-0', 'claim-1']) {
-        const answer = await read.acquire(makeAcquireRequest('golden', ended))
-        assert.ok(answer.is === 'held' && answer.because === 'ended')
+
+      // The golden row stores `claim-0` in its `ended` column, and `claim-1` in `last_ended`.
+      for (const endedClaim of ['claim-0', 'claim-1']) {
+        const answer = await goldenStore.acquire(makeAcquireRequest('golden', endedClaim))
+        assert.ok(answer.is === 'held')
+        assert.equal(answer.because, 'ended')
       }
-      assert.deepEqual(await read.renew([{ key: 'golden', claim: 'claim-2', ttlMs: 1_000 }]), [
+      assert.deepEqual(await goldenStore.renew([{ key: 'golden', claim: 'claim-2', ttlMs: 1_000 }]), [
         { is: 'renewed', ttlMs: 1_000 },
       ])
     },
   },
   {
     name: 'two stores that create the file at the same time share it',
-    async run({ createStore: open, Database }) {
-      let first: SqliteStore | undefined
-      class Second extends Database {
+    async run({ createStore, Database }) {
+      // The second store finds the file empty. Just before it takes the write lock to create the tables, the first
+      // store opens the file and creates them.
+      let firstStore: SqliteStore | undefined
+      class OvertakenDatabase extends Database {
         override exec(sql: string): unknown {
-          if (sql === 'BEGIN IMMEDIATE') first ??= open()
+          if (sql === 'BEGIN IMMEDIATE') firstStore ??= createStore()
           return super.exec(sql)
         }
       }
-      const second = open({ Database: Second })
-      assert.ok(first !== undefined)
-      assert.equal((await first.acquire(makeAcquireRequest('k', 'a'))).is, 'granted')
-      assert.equal((await second.acquire(makeAcquireRequest('k', 'b'))).is, 'held')
+
+      const secondStore = createStore({ Database: OvertakenDatabase })
+
+      assert.ok(firstStore !== undefined)
+      assert.equal((await firstStore.acquire(makeAcquireRequest('k', 'a'))).is, 'granted')
+      assert.equal((await secondStore.acquire(makeAcquireRequest('k', 'b'))).is, 'held')
     },
   },
   {
-    name: 'the file opens if another process creates it between any two reads',
-    run({ folder, Database, createStore: open }) {
-      for (let before = 1; before <= 6; before++) {
-        const path = join(folder, `${before}.db`)
-        let looks = 0
-        const slow = createFaultyDriver(Database, (sql) => {
-          if (/sqlite_schema|application_id|user_version/.test(sql) && ++looks === before) open({ path })
+    name: 'a store opens the file even if another store creates its tables between any two reads of the schema',
+    run({ folder, Database, createStore }) {
+      // Each round uses a new file, and lets the other store in just before a later read.
+      for (let interruptedRead = 1; interruptedRead <= 6; interruptedRead++) {
+        const path = join(folder, `${interruptedRead}.db`)
+        let schemaReads = 0
+        const InterruptedDatabase = createFaultyDriver(Database, (sql) => {
+          if (/sqlite_schema|application_id|user_version/.test(sql) && ++schemaReads === interruptedRead)
+            createStore({ path })
         })
-        open({ path, Database: slow })
-        assert.ok(looks >= before)
+
+        createStore({ path, Database: InterruptedDatabase })
+
+        assert.ok(schemaReads >= interruptedRead)
       }
     },
   },
   {
-    name: 'a file that is locked while it is opened is opened when it is free',
-    async run({ createStore: open, connect: raw }) {
-      const db = raw()
+    name: 'a store can be created on a locked file, and its calls wait for the lock or time out',
+    async run({ createStore, connect }) {
+      const db = connect()
       db.exec('BEGIN EXCLUSIVE')
-      const store = open()
-      let answered = false
-      const asked = store.acquire(makeAcquireRequest('k', 'a'))
-      asked.then(() => {
-        answered = true
+      const store = createStore()
+
+      let isSettled = false
+      const pendingAcquire = store.acquire(makeAcquireRequest('k', 'a'))
+      pendingAcquire.then(() => {
+        isSettled = true
       })
       await assert.rejects(
         store.acquire(makeAcquireRequest('k', 'a'), { timeoutMs: 30 }),
         matchNotApplied(/another process holds its write lock/),
       )
       await assert.rejects(store.inspect('k', { timeoutMs: 30 }), matchNotApplied(/another process has locked/))
-      assert.equal(answered, false)
+      assert.equal(isSettled, false)
+
       db.exec('ROLLBACK')
-      assert.equal((await asked).is, 'granted')
+      assert.equal((await pendingAcquire).is, 'granted')
     },
   },
   {
     name: 'a file in another journal mode is switched back to WAL',
-    async run({ createStore: open, connect: raw }) {
-      const db = raw()
+    async run({ createStore, connect }) {
+      const db = connect()
       db.exec(SCHEMA)
       db.close()
-      const store = open()
+
+      const store = createStore()
+
       assert.equal((await store.acquire(makeAcquireRequest('k', 'a'))).is, 'granted')
-      assert.deepEqual(Object.values(raw().prepare('PRAGMA journal_mode').get() as object)[0], 'wal')
+      assert.deepEqual(Object.values(connect().prepare('PRAGMA journal_mode').get() as object)[0], 'wal')
     },
   },
 ]

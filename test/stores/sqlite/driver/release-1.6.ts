@@ -1,4 +1,5 @@
-// A process of Holdfast 1.6.0 that shares the file. The statements are copies from that release: do not update them.
+// Simulates a process of Holdfast 1.6.0 that shares the file. The statements are copied from that release, so do not
+// update them.
 import type { Clock } from '../../../../src/core/clock.js'
 import type { SqliteDatabase } from '../../../../src/stores/sqlite/index.js'
 
@@ -34,35 +35,38 @@ export interface OlderProcess {
 
 /** `ttlMs` is also the retention of its records. */
 export function createOlderProcess(db: SqliteDatabase, clock: Clock, ttlMs: number): OlderProcess {
-  const [claim, holder] = ['older', 'a process of 1.6.0']
-  const run = (sql: string, ...values: unknown[]) => Number(db.prepare(sql).run(...values).changes) > 0
+  const claim = 'older'
+  const holder = 'a process of 1.6.0'
+  const changesRow = (sql: string, ...values: unknown[]) => Number(db.prepare(sql).run(...values).changes) > 0
 
-  /** Raises the offset if the key's last write lies in the future. That release extends no lease when it does so. */
-  function timeOf(key: string) {
+  /** Raises the offset if the key's last write lies in the future. Version 1.6.0 extends no lease when it does so. */
+  function readTimeAndRaiseOffset(key: string) {
     const load = db.prepare('SELECT offset_ms, at_ms FROM holdfast_file LEFT JOIN holdfast_lease ON key = ?')
     const row = load.get(key) as { offset_ms: number; at_ms: number | null }
+
     const offsetMs = Math.max(row.offset_ms, (row.at_ms ?? 0) - clock.wallMs())
-    if (offsetMs > row.offset_ms) run(RAISE_OFFSET, offsetMs)
+    if (offsetMs > row.offset_ms) changesRow(RAISE_OFFSET, offsetMs)
+
     const nowMs = clock.wallMs() + offsetMs
     return { nowMs, offsetMs, token: nowMs * 1_000 + 999 }
   }
 
   return {
     acquire(key) {
-      const { nowMs, offsetMs, token } = timeOf(key)
-      return run(ACQUIRE, key, token, claim, holder, ttlMs, nowMs, nowMs + ttlMs, nowMs, offsetMs, token)
+      const { nowMs, offsetMs, token } = readTimeAndRaiseOffset(key)
+      return changesRow(ACQUIRE, key, token, claim, holder, ttlMs, nowMs, nowMs + ttlMs, nowMs, offsetMs, token)
     },
     renew(key) {
-      const { nowMs, offsetMs } = timeOf(key)
-      return run(RENEW, nowMs + ttlMs, ttlMs, nowMs, key, claim, nowMs, nowMs, offsetMs)
+      const { nowMs, offsetMs } = readTimeAndRaiseOffset(key)
+      return changesRow(RENEW, nowMs + ttlMs, ttlMs, nowMs, key, claim, nowMs, nowMs, offsetMs)
     },
     begin(key) {
-      const { nowMs, token } = timeOf(key)
-      return run(BEGIN_RUN, key, 'f', claim, holder, token, nowMs + ttlMs, nowMs + 2 * ttlMs, token)
+      const { nowMs, token } = readTimeAndRaiseOffset(key)
+      return changesRow(BEGIN_RUN, key, 'f', claim, holder, token, nowMs + ttlMs, nowMs + 2 * ttlMs, token)
     },
     finish(key) {
-      const { nowMs } = timeOf(key)
-      return run(FINISH_RUN, nowMs + ttlMs, 1, '1', key, claim, nowMs)
+      const { nowMs } = readTimeAndRaiseOffset(key)
+      return changesRow(FINISH_RUN, nowMs + ttlMs, 1, '1', key, claim, nowMs)
     },
   }
 }

@@ -1,4 +1,5 @@
-// Fences and records in the transactions of ORMs on SQLite. Most of them use better-sqlite3 of clients/node_modules.
+// Fences and idempotency records inside the transactions of ORMs on SQLite. Most of the ORMs use better-sqlite3 from
+// clients/node_modules.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -16,80 +17,96 @@ const folder = mkdtempSync(join(tmpdir(), 'holdfast-orms-'))
 const path = join(folder, 'shop.db')
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
-function sql(text: string, ...values: string[]): unknown[] {
+/** Runs a statement on a separate connection, which sees only committed data. */
+function query(sql: string, ...values: string[]): unknown[] {
   const db = new DatabaseSync(path)
   try {
-    return db.prepare(text).all(...values)
+    return db.prepare(sql).all(...values)
   } finally {
     db.close()
   }
 }
-const has = (id: string) => sql('SELECT 1 FROM notes WHERE id = ?', id).length > 0
-const createNotes = () => sql('CREATE TABLE notes (id TEXT PRIMARY KEY)')
-createNotes()
+
+const hasNote = (id: string) => query('SELECT 1 FROM notes WHERE id = ?', id).length > 0
+const createNotesTable = () => query('CREATE TABLE notes (id TEXT PRIMARY KEY)')
+createNotesTable()
 
 defineOrmTests(ORMS, {
   ormOptions: () => ({ engine: 'sqlite', url: path }),
   createFence: (table) => sqliteFence({ table }),
   createRecords: (table) => sqliteTransactionRecords({ table }),
   createStore: sqliteStore,
-  hasNote: async (id) => has(id),
+  hasNote: async (id) => hasNote(id),
 })
 
 describe.each([
   ['Drizzle', 'synchronousDrizzle'],
   ['Drizzle 1', 'synchronousDrizzle1'],
-] as const)('%s on a synchronous driver', (_, opener) => {
+] as const)('%s on a synchronous driver', (_, openerName) => {
   beforeAll(() => {
     rmSync(path)
-    createNotes()
+    createNotesTable()
   })
 
-  async function open() {
-    const orm = await (await loadOrms())[opener](path)
+  async function openOrm() {
+    const orm = await (await loadOrms())[openerName](path)
     onTestFinished(() => void orm.close())
     return orm
   }
 
-  it('admit throws without a promise, so that a stale token rolls the transaction back', async () => {
-    const orm = await open()
+  it('admit throws synchronously, so that a stale token rolls the transaction back', async () => {
+    const orm = await openOrm()
     const fence = sqliteFence()
-    const writeUnder = (token: number, id: string) =>
+    const writeWithToken = (token: number, id: string) =>
       orm.transaction((tx, write) => {
         write(id)
         fence.admit(tx, { key: 'prices', claim: 'a', holder: 'a', token })
       })
-    expect(() => writeUnder(2, 'early')).toThrow('fence.install(')
+
+    // The fence does not create its table through an ORM.
+    expect(() => writeWithToken(2, 'early')).toThrow('fence.install(')
+
     fence.install(orm.db)
-    writeUnder(2, 'newest')
-    expect(() => writeUnder(1, 'stale')).toThrow(StaleTokenError)
-    expect(['early', 'newest', 'stale'].map(has)).toEqual([false, true, false])
-    writeUnder(1e15, 'long ago')
+    writeWithToken(2, 'newest')
+    expect(() => writeWithToken(1, 'stale')).toThrow(StaleTokenError)
+    expect(hasNote('early')).toBe(false)
+    expect(hasNote('newest')).toBe(true)
+    expect(hasNote('stale')).toBe(false)
+
+    // prune is synchronous too. It reads a token as a time in microseconds, and 1e15 is in 2001.
+    writeWithToken(1e15, 'long ago')
     expect(fence.prune(orm.db, { olderThanMs: 0 })).toBe(1)
-    for (const outside of [orm.db, orm.transaction((tx) => tx)]) {
-      expect(() => fence.admit(outside, { key: 'prices', claim: 'a', holder: 'a', token: 3 })).toThrow(
+
+    // Neither the database nor a finished transaction is accepted.
+    for (const notInTransaction of [orm.db, orm.transaction((tx) => tx)]) {
+      expect(() => fence.admit(notInTransaction, { key: 'prices', claim: 'a', holder: 'a', token: 3 })).toThrow(
         'open transaction of Drizzle',
       )
     }
   })
 
-  it('onceInTransaction returns without a promise, prunes old records, and warns of a dropped table', async () => {
-    const orm = await open()
-    const printed = captureWarnings()
+  it('onceInTransaction returns synchronously, prunes old records, and warns of a dropped table', async () => {
+    const orm = await openOrm()
+    const warnings = captureWarnings()
     const clock = new VirtualClock()
     const records = sqliteTransactionRecords({ clock })
     let runs = 0
-    const run = (key: string): number =>
+    const runOnce = (key: string): number =>
       orm.transaction((tx) =>
         onceInTransaction(tx, records, { key, fingerprint: 'f', retentionMs: 60_000 }, () => ++runs),
       )
-    expect([run('a'), run('a')]).toEqual([1, 1])
+
+    expect(runOnce('a')).toBe(1)
+    expect(runOnce('a')).toBe(1)
+
+    // The record of `a` expires, and the next call deletes it.
     await clock.advance(120_000)
-    run('b')
-    expect(sql('SELECT key FROM holdfast_record')).toEqual([{ key: 'b' }])
-    expect(printed).toEqual([])
-    sql('DROP TABLE holdfast_record')
-    expect(run('b')).toBe(3)
-    expect(printed).toEqual([expect.stringContaining('HOLDFAST_TABLES_REPAIRED')])
+    runOnce('b')
+    expect(query('SELECT key FROM holdfast_record')).toEqual([{ key: 'b' }])
+    expect(warnings).toEqual([])
+
+    query('DROP TABLE holdfast_record')
+    expect(runOnce('b')).toBe(3)
+    expect(warnings).toEqual([expect.stringContaining('HOLDFAST_TABLES_REPAIRED')])
   })
 })

@@ -1,4 +1,5 @@
-// Record and effect in one commit of the application's own SQLite database, through its own connection.
+// `onceInTransaction` commits an idempotency record together with its effect, on the application's own SQLite
+// connection. The effect is a payment of 100 from an account with a balance of 1000.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -14,7 +15,7 @@ let db: InstanceType<typeof Database>
 const clock = new VirtualClock()
 const records = sqliteTransactionRecords({ clock })
 const options = { key: 'tenant:pay:1', fingerprint: fingerprintOf({ amount: 100 }), retentionMs: 60_000 }
-const balance = () => (db.prepare('SELECT balance FROM account').get() as { balance: number }).balance
+const readBalance = () => (db.prepare('SELECT balance FROM account').get() as { balance: number }).balance
 
 beforeEach(() => {
   folder = mkdtempSync(join(tmpdir(), 'holdfast-app-'))
@@ -26,10 +27,11 @@ afterEach(() => {
   rmSync(folder, { recursive: true, force: true })
 })
 
-const pay = (work?: () => unknown, more: object = {}) =>
+/** Makes the payment in its own transaction. `work` runs after the debit, and provides the result. */
+const pay = (work?: () => unknown, overrides: object = {}) =>
   db
     .transaction(() =>
-      onceInTransaction(db, records, { ...options, ...more }, () => {
+      onceInTransaction(db, records, { ...options, ...overrides }, () => {
         db.exec('UPDATE account SET balance = balance - 100')
         return work === undefined ? { paid: 100 } : work()
       }),
@@ -37,60 +39,65 @@ const pay = (work?: () => unknown, more: object = {}) =>
     .immediate()
 
 describe('onceInTransaction on SQLite', () => {
-  it('commits effect and record together, and a repeat has no effect', () => {
+  it('a repeated call returns the stored result and does not repeat the effect', () => {
     expect(pay()).toEqual({ paid: 100 })
     expect(pay()).toEqual({ paid: 100 })
-    expect(balance()).toBe(900)
+    expect(readBalance()).toBe(900)
   })
 
-  it('leaves nothing behind when the work throws, and a repeat runs', () => {
+  it('if the work throws, the effect is rolled back and a retry runs the work again', () => {
     expect(() =>
       pay(() => {
         throw new Error('no')
       }),
     ).toThrow('no')
-    expect(balance()).toBe(1000)
+    expect(readBalance()).toBe(1000)
+
     pay()
-    expect(balance()).toBe(900)
+    expect(readBalance()).toBe(900)
   })
 
-  it('says so when the record is gone before the work has ended', () => {
+  it('if the record is deleted during the work, the call throws LeaseLostError and is rolled back', () => {
     expect(() => pay(() => db.exec('DELETE FROM holdfast_record'))).toThrow(LeaseLostError)
-    expect(balance()).toBe(1000)
+    expect(readBalance()).toBe(1000)
   })
 
-  it('refuses another payload, and keeps the result for its retention', async () => {
+  it('a key with a different fingerprint is rejected until the retention has passed', async () => {
     pay()
     expect(() => pay(undefined, { fingerprint: 'h1-other' })).toThrow(KeyReusedError)
+
     await clock.advance(60_001)
     pay(undefined, { fingerprint: 'h1-other' })
-    expect(balance()).toBe(800)
+    expect(readBalance()).toBe(800)
   })
 
-  it('refuses an async body, and a result that cannot be stored; both roll back', () => {
+  it('async work and a result that is not plain data are both rejected and rolled back', () => {
     expect(() => pay(async () => 1)).toThrow(/must not be async/)
     expect(() => pay(() => new Date())).toThrow(/result must be plain data/)
-    expect(balance()).toBe(1000)
+    expect(readBalance()).toBe(1000)
   })
 
-  it('refuses to run outside a transaction', () => {
+  it('a call outside a transaction is rejected', () => {
     expect(() => onceInTransaction(db, records, options, () => 1)).toThrow(/must be inside a transaction/)
   })
 
-  it('keeps its table under any name, and prunes it', async () => {
-    const own = sqliteTransactionRecords({ table: 'order "x"; drop table account', clock })
-    db.transaction(() => onceInTransaction(db, own, options, () => 1)).immediate()
+  it('a table whose name contains SQL can be used and pruned, but an empty name is rejected', async () => {
+    const customRecords = sqliteTransactionRecords({ table: 'order "x"; drop table account', clock })
+    db.transaction(() => onceInTransaction(db, customRecords, options, () => 1)).immediate()
     await clock.advance(60_001)
-    expect(own.prune(db)).toBe(1)
-    expect(own.prune(db)).toBe(0)
-    expect(balance()).toBe(1000)
+
+    expect(customRecords.prune(db)).toBe(1)
+    expect(customRecords.prune(db)).toBe(0)
+    expect(readBalance()).toBe(1000) // The SQL in the name has not dropped `account`.
+
     expect(() => sqliteTransactionRecords({ table: '' })).toThrow(/table/)
   })
 
-  it('works when the transaction that made its table was rolled back', () => {
+  it('a call succeeds after the transaction that created the table was rolled back', () => {
     db.exec('BEGIN')
     onceInTransaction(db, records, options, () => 1)
     db.exec('ROLLBACK')
+
     expect(pay()).toEqual({ paid: 100 })
   })
 })

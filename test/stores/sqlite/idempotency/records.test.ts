@@ -1,4 +1,4 @@
-// Records in an SQLite file under all cases: two handles on one file, in virtual time.
+// Runs the shared tests of idempotency records on SQLite, with two connections to one file and a virtual clock.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -12,8 +12,10 @@ import { defineRecordTests } from '../../../idempotency/run-cases.js'
 defineRecordTests('sqlite', () => {
   const clock = new VirtualClock()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-records-'))
-  const open = () => sqliteRecords({ path: join(folder, 'records.db'), Database, clock })
-  const [records, other] = [open(), open()]
+  const openRecords = () => sqliteRecords({ path: join(folder, 'records.db'), Database, clock })
+  const records = openRecords()
+  const other = openRecords()
+
   return {
     records,
     other,
@@ -26,11 +28,13 @@ defineRecordTests('sqlite', () => {
   }
 })
 
-it('sqlite records do as the protocol says: random histories have the same answers and records', async () => {
+it('SQLite records give the same responses and stored records as the protocol, in random histories', async () => {
   const clock = new VirtualClock()
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-records-'))
   const records = sqliteRecords({ path: join(folder, 'records.db'), Database, clock, synchronous: 'normal' })
+
   await expectSameAsProtocol(records, async (_, ms) => clock.advance(ms), 100)
+
   await records.close()
   rmSync(folder, { recursive: true, force: true })
 })

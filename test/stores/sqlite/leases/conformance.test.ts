@@ -1,4 +1,4 @@
-// The SQLite store under the whole suite: two handles on one file, in virtual time.
+// Runs the whole conformance suite on the SQLite store, with several stores on one file and a virtual clock.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -1,4 +1,5 @@
-// The SQLite store among processes: making the file at the same time, contending for one key, being killed, ending.
+// Several real processes share one SQLite lease file. They create it concurrently, contend for a key, get killed and
+// exit. Each process runs one of the jobs in worker.ts.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -15,9 +16,10 @@ const program = await bundleProgram(new URL('../worker.ts', import.meta.url))
 
 interface Worker {
   readonly child: ChildProcess
-  readonly said: unknown[]
+  /** The JSON lines that it has printed so far. */
+  readonly output: unknown[]
   /** Its exit code, and what it wrote to stderr. */
-  readonly ended: Promise<{ code: number | null; errors: string }>
+  readonly exited: Promise<{ code: number | null; stderr: string }>
 }
 
 let folder: string
@@ -34,49 +36,57 @@ afterEach(() => {
   rmSync(folder, { recursive: true, force: true })
 })
 
-function start(task: Partial<WorkerTask> & Pick<WorkerTask, 'job'>): Worker {
-  const full: WorkerTask = { driver: 'libsql', path, name: 'worker', rounds: 0, ...task }
-  const node = full.driver === 'node:sqlite' ? NEWER_NODE_PATH : process.execPath
-  const child = spawn(node, ['--no-warnings', program, JSON.stringify(full)], { stdio: 'pipe' })
-  const said: unknown[] = []
-  let text = ''
-  let errors = ''
-  child.stdout.on('data', (part) => {
-    text += part
-    const lines = text.split('\n')
-    text = lines.pop() ?? ''
-    said.push(...lines.map((line) => JSON.parse(line)))
+function startWorker(task: Partial<WorkerTask> & Pick<WorkerTask, 'job'>): Worker {
+  const fullTask: WorkerTask = { driver: 'libsql', path, name: 'worker', rounds: 0, ...task }
+  const node = fullTask.driver === 'node:sqlite' ? NEWER_NODE_PATH : process.execPath
+  const child = spawn(node, ['--no-warnings', program, JSON.stringify(fullTask)], { stdio: 'pipe' })
+
+  const output: unknown[] = []
+  let partialLine = ''
+  let stderr = ''
+  child.stdout.on('data', (chunk) => {
+    partialLine += chunk
+    const lines = partialLine.split('\n')
+    partialLine = lines.pop() ?? ''
+    output.push(...lines.map((line) => JSON.parse(line)))
   })
-  child.stderr.on('data', (part) => {
-    errors += part
+  child.stderr.on('data', (chunk) => {
+    stderr += chunk
   })
-  const ended = new Promise<{ code: number | null; errors: string }>((resolve) => {
-    child.on('close', (code) => resolve({ code, errors }))
+
+  const exited = new Promise<{ code: number | null; stderr: string }>((resolve) => {
+    child.on('close', (code) => resolve({ code, stderr }))
   })
-  const worker = { child, said, ended }
+  const worker = { child, output, exited }
   workers.push(worker)
   return worker
 }
 
-const fine = { code: 0, errors: '' }
+const CLEAN_EXIT = { code: 0, stderr: '' }
 
-describe('processes', () => {
-  it('six processes that make the file at the same time all get their lease', async () => {
-    const all = Array.from({ length: 6 }, (_, index) => start({ job: 'open', name: `p${index}` }))
-    expect(await Promise.all(all.map(({ ended }) => ended))).toEqual(all.map(() => fine))
-    expect(all.map(({ said }) => said)).toEqual(all.map(() => ['granted']))
+describe('the SQLite store in several processes', () => {
+  it('six processes that create the file concurrently all get their lease', async () => {
+    const processes = Array.from({ length: 6 }, (_, index) => startWorker({ job: 'open', name: `p${index}` }))
+
+    expect(await Promise.all(processes.map(({ exited }) => exited))).toEqual(processes.map(() => CLEAN_EXIT))
+    expect(processes.map(({ output }) => output)).toEqual(processes.map(() => ['granted']))
   })
 
-  it('processes with three drivers compete for one key: one holder at a time, rising tokens, no BUSY', async () => {
+  it('processes on three drivers hold a contended key one at a time, with rising tokens and no BUSY error', async () => {
     expectClientsInstalled()
     const drivers = ['libsql', 'libsql', 'better-sqlite3', 'better-sqlite3', 'node:sqlite', 'node:sqlite'] as const
-    const all = drivers.map((driver, index) => start({ job: 'contend', driver, name: `p${index}`, rounds: 60 }))
-    expect(await Promise.all(all.map(({ ended }) => ended))).toEqual(all.map(() => fine))
-    const said = all.flatMap((worker) => worker.said) as { overlaps: number; tokens: number[] }[]
-    expect(said.map(({ overlaps }) => overlaps)).toEqual(all.map(() => 0))
-    const tokens = said.flatMap((one) => one.tokens)
-    expect(new Set(tokens).size).toBe(60 * drivers.length)
-    for (const { tokens } of said) expect(tokens).toEqual([...tokens].sort((a, b) => a - b))
+    const processes = drivers.map((driver, index) =>
+      startWorker({ job: 'contend', driver, name: `p${index}`, rounds: 60 }),
+    )
+
+    expect(await Promise.all(processes.map(({ exited }) => exited))).toEqual(processes.map(() => CLEAN_EXIT))
+    const reports = processes.flatMap((worker) => worker.output) as { overlaps: number; tokens: number[] }[]
+    expect(reports.map(({ overlaps }) => overlaps)).toEqual(processes.map(() => 0))
+
+    // No token is granted twice, and the tokens of each process rise.
+    const allTokens = reports.flatMap((report) => report.tokens)
+    expect(new Set(allTokens).size).toBe(60 * drivers.length)
+    for (const { tokens } of reports) expect(tokens).toEqual([...tokens].sort((a, b) => a - b))
   })
 
   it.each(['libsql', 'better-sqlite3', 'node:sqlite'] as const)(
@@ -85,38 +95,44 @@ describe('processes', () => {
       if (driver !== 'libsql') expectClientsInstalled()
       const Database = await loadDriver('libsql')
       const store = sqliteStore({ path, Database })
+
       for (let round = 0; round < 4; round++) {
-        const { child, said, ended } = start({ job: 'write', driver, name: `p${round}` })
-        await waitUntil('the program has printed three lines', () => said.length > 2)
+        const { child, output, exited } = startWorker({ job: 'write', driver, name: `p${round}` })
+        await waitUntil('the program has printed three lines', () => output.length > 2)
         child.kill('SIGKILL')
+
         const answer = await store.acquire(makeAcquireRequest(`mine ${round}`, 'a'))
         expect(answer.is).toBe('granted')
-        await ended
+        await exited
       }
       await store.close()
+
       const db = new Database(path)
       expect(Object.values(db.prepare('PRAGMA integrity_check').get() as object)[0]).toBe('ok')
       db.close()
     },
   )
 
-  it('G9 a process that has a store open, and watched, ends by itself', async () => {
-    const { ended, said } = start({ job: 'end' })
-    expect(await ended).toEqual(fine)
-    expect(said).toEqual(['done'])
+  it('G9 a process that has used a store and a watch exits without closing the store', async () => {
+    const { exited, output } = startWorker({ job: 'end' })
+
+    expect(await exited).toEqual(CLEAN_EXIT)
+    expect(output).toEqual(['done'])
   })
 
   it('a read-only file gives an error that says what to do', async () => {
     await sqliteStore({ path, Database: await loadDriver('libsql') }).close()
     chmodSync(path, 0o444)
     chmodSync(folder, 0o555)
+
     for (const driver of ['libsql', 'better-sqlite3'] as const) {
-      const { ended, said } = start({ job: 'unwritable', driver })
-      await ended
-      expect(said).toEqual([
+      const { exited, output } = startWorker({ job: 'unwritable', driver })
+      await exited
+      expect(output).toEqual([
         { outcome: 'none', message: expect.stringMatching(/leases\.db cannot be (written|opened)/) },
       ])
     }
-    chmodSync(folder, 0o755)
+
+    chmodSync(folder, 0o755) // so that the folder can be removed
   })
 })

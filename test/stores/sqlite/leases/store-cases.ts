@@ -1,4 +1,5 @@
-// Cases for the SQLite store beyond the conformance suite. They run on every driver.
+// Cases for the SQLite store that the conformance suite does not cover: waiting for the write lock, I/O errors, clock
+// changes, pruning and large batches. They run on every driver.
 import assert from 'node:assert/strict'
 import { rmSync } from 'node:fs'
 import { StoreError } from '../../../../src/core/errors.js'
@@ -18,140 +19,163 @@ import {
 import { goldenDataCases } from './golden-data-cases.js'
 import { limitCases } from './limit-cases.js'
 
-const waiting: SqliteCase[] = [
+const writeLockCases: SqliteCase[] = [
   {
     name: 'a call waits 3 s for the write lock without a BUSY error and without blocking the event loop',
-    async run({ createStore: open, connect: raw }) {
-      const store = open()
+    async run({ createStore, connect }) {
+      const store = createStore()
       await store.acquire(makeAcquireRequest('k', 'a', { ttlMs: 600_000 }))
-      const db = raw()
-      db.exec('BEGIN IMMEDIATE')
-      let answered = false
+      const blocker = connect()
+      blocker.exec('BEGIN IMMEDIATE')
+
+      let isSettled = false
       const renewing = store.renew([{ key: 'k', claim: 'a', ttlMs: 600_000 }], { timeoutMs: 30_000 })
-      const answer = () => {
-        answered = true
+      const markSettled = () => {
+        isSettled = true
       }
-      renewing.then(answer, answer)
-      // A stalled machine delays a few turns of the event loop. A store that blocks delays one with each attempt, and
-      // so reaches its timeout first.
+      renewing.then(markSettled, markSettled)
+
+      // Counts turns of the event loop instead of timing them, because a stalled machine delays only a few turns. A
+      // store that blocks would delay one turn with each attempt, and so reach its timeout before turn 200.
       const endMs = performance.now() + 3_000
       let turns = 0
       await pollRapidlyUntil(
         'an answer, or enough turns of the event loop',
-        () => answered || (++turns > 200 && performance.now() > endMs),
+        () => isSettled || (++turns > 200 && performance.now() > endMs),
         40_000,
       )
-      assert.equal(answered, false, `the call ended after ${turns} turns of the event loop`)
-      db.exec('COMMIT')
+      assert.equal(isSettled, false, `the call ended after ${turns} turns of the event loop`)
+
+      blocker.exec('COMMIT')
       assert.deepEqual(await renewing, [{ is: 'renewed', ttlMs: 600_000 }])
     },
   },
   {
     name: 'a call that times out or is aborted rejects with outcome none, and is not applied later',
-    async run({ createStore: open, connect: raw }) {
-      const store = open()
-      const db = raw()
-      db.exec('BEGIN IMMEDIATE')
+    async run({ createStore, connect }) {
+      const store = createStore()
+      const blocker = connect()
+      blocker.exec('BEGIN IMMEDIATE')
+
       await assert.rejects(
         store.acquire(makeAcquireRequest('a', 'a'), { timeoutMs: 30 }),
         matchNotApplied(/could not be written for \d+ ms: another process holds its write lock/),
       )
-      const abort = new AbortController()
-      const aborted = store.acquire(makeAcquireRequest('b', 'b'), { signal: abort.signal, timeoutMs: 600_000 })
-      abort.abort(new Error('cancelled'))
+
+      const controller = new AbortController()
+      const abortedAcquire = store.acquire(makeAcquireRequest('b', 'b'), {
+        signal: controller.signal,
+        timeoutMs: 600_000,
+      })
+      controller.abort(new Error('cancelled'))
       await assert.rejects(
-        aborted,
-        (error: StoreError) => matchNotApplied(/was aborted/)(error) && error.cause === abort.signal.reason,
+        abortedAcquire,
+        (error: StoreError) => matchNotApplied(/was aborted/)(error) && error.cause === controller.signal.reason,
       )
+
       await assert.rejects(
         store.acquire(makeAcquireRequest('c', 'c'), { signal: AbortSignal.abort(), timeoutMs: 600_000 }),
         matchNotApplied(/was aborted/),
       )
-      const renewed = await store
+
+      const renewError = await store
         .renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }], { timeoutMs: 20 })
         .catch((error) => error)
-      matchNotApplied(/could not be written/)(renewed)
-      db.exec('COMMIT')
+      matchNotApplied(/could not be written/)(renewError)
+
+      // Writes run in order, so any call that was still queued would be applied before this one.
+      blocker.exec('COMMIT')
       assert.equal((await store.acquire(makeAcquireRequest('d', 'd'))).is, 'granted')
       for (const key of ['a', 'b', 'c']) assert.equal(await store.inspect(key), null)
     },
   },
   {
-    name: 'calls that are made together share one transaction',
-    async run({ createStore: open, Database }) {
+    name: 'concurrent calls share one transaction',
+    async run({ createStore, Database }) {
       let transactions = 0 // a statement outside a transaction counts as one
-      let begun = false
-      const counting = createFaultyDriver(Database, (sql) => {
-        if (sql.startsWith('INSERT') && !begun) transactions++
+      let hasBegun = false
+      const InsertCountingDatabase = createFaultyDriver(Database, (sql) => {
+        if (sql.startsWith('INSERT') && !hasBegun) transactions++
       })
-      class Counting extends counting {
+      class CountingDatabase extends InsertCountingDatabase {
         override exec(sql: string): unknown {
           if (sql === 'BEGIN IMMEDIATE') {
             transactions++
-            begun = true
+            hasBegun = true
           }
           return super.exec(sql)
         }
       }
-      const store = open({ Database: Counting, clock: new VirtualClock() })
-      await store.acquire(makeAcquireRequest('first', 'a')) // The first write is followed by a transaction that prunes.
+
+      // The clock stands still, so that the time limit of a transaction cannot split the batch.
+      const store = createStore({ Database: CountingDatabase, clock: new VirtualClock() })
+      // The first write is followed by a transaction that prunes, which must not be counted.
+      await store.acquire(makeAcquireRequest('first', 'a'))
       transactions = 0
-      begun = false
+      hasBegun = false
+
       const answers = await Promise.all(
         Array.from({ length: 20 }, (_, index) => store.acquire(makeAcquireRequest(`k${index}`, 'a'))),
       )
+
       assert.ok(answers.every(({ is }) => is === 'granted'))
       assert.equal(transactions, 1)
     },
   },
   {
-    name: 'a chain of awaits lets timers fire',
-    async run({ createStore: open }) {
-      const store = open()
-      let fired = false
+    name: 'a loop of awaited calls does not keep timers from firing',
+    async run({ createStore }) {
+      const store = createStore()
+      let timerFired = false
       setTimeout(() => {
-        fired = true
+        timerFired = true
       }, 1)
+
       const endMs = performance.now() + 10_000
-      for (let round = 0; !fired && performance.now() < endMs; round++) {
+      for (let round = 0; !timerFired && performance.now() < endMs; round++) {
         await store.acquire(makeAcquireRequest('k', `c${round}`))
         await store.release(makeGrant('k', `c${round}`))
       }
-      assert.ok(fired)
+
+      assert.ok(timerFired)
     },
   },
   {
-    name: 'close rejects waiting and later calls',
-    async run({ createStore: open, connect: raw }) {
-      const store = open()
-      const db = raw()
-      db.exec('BEGIN IMMEDIATE')
-      const waiter = store.acquire(makeAcquireRequest('k', 'a'))
-      const refused = assert.rejects(waiter, matchNotApplied(/is closed/))
-      await new Promise((resolve) => setImmediate(resolve))
+    name: 'close rejects a call that is waiting for the write lock, and all later calls',
+    async run({ createStore, connect }) {
+      const store = createStore()
+      const blocker = connect()
+      blocker.exec('BEGIN IMMEDIATE')
+
+      const pendingAcquire = store.acquire(makeAcquireRequest('k', 'a'))
+      const rejection = assert.rejects(pendingAcquire, matchNotApplied(/is closed/))
+      await new Promise((resolve) => setImmediate(resolve)) // Lets the acquire make its first attempt.
       await store.close()
-      await refused
+
+      await rejection
       await assert.rejects(store.inspect('k'), matchNotApplied(/is closed/))
       await assert.rejects(store.prune(), matchNotApplied(/is closed/))
-      db.exec('COMMIT')
-      await store.close()
+
+      blocker.exec('COMMIT')
+      await store.close() // A second close is harmless.
     },
   },
 ]
 
-const faults: SqliteCase[] = [
+const faultCases: SqliteCase[] = [
   {
-    name: 'G13 an error at the commit leaves the outcome unknown; before it the step was not applied; the store stays usable',
-    async run({ createStore: open, Database }) {
-      let fail = (_sql: string) => {}
-      const store = open({ Database: createFaultyDriver(Database, (sql) => fail(sql)) })
-      const failOnce = (part: string) => {
-        fail = (sql) => {
-          if (!sql.includes(part)) return
-          fail = () => {}
+    name: 'G13 an I/O error has the outcome unknown at the commit and none before it, and the store stays usable',
+    async run({ createStore, Database }) {
+      let beforeStatement = (_sql: string) => {}
+      const store = createStore({ Database: createFaultyDriver(Database, (sql) => beforeStatement(sql)) })
+      const failOnce = (sqlFragment: string) => {
+        beforeStatement = (sql) => {
+          if (!sql.includes(sqlFragment)) return
+          beforeStatement = () => {}
           throw makeDriverError('disk I/O error', 'SQLITE_IOERR_WRITE', 778)
         }
       }
+
       failOnce('COMMIT')
       await assert.rejects(store.withdraw('k', 'a'), (error: StoreError) => {
         assert.ok(error instanceof StoreError)
@@ -159,10 +183,14 @@ const faults: SqliteCase[] = [
         assert.match(error.message, /leases\.db failed: check the disk.*unknown/)
         return true
       })
+
+      // The write of the row fails, so the withdrawal is rolled back and its claim can still be granted.
       failOnce('REPLACE INTO')
       await assert.rejects(store.withdraw('k', 'b'), matchNotApplied(/check the disk/))
       const answer = await store.acquire(makeAcquireRequest('k', 'b'))
       assert.equal(answer.is, 'granted')
+
+      // A lone release is a single statement that commits by itself, so its failure has an unknown outcome.
       await store.prune() // Runs after the background pass, which would share its transaction with the release.
       failOnce('UPDATE holdfast_lease SET claim')
       await assert.rejects(store.release(makeGrant('k', 'b')), (error: StoreError) => error.outcome === 'unknown')
@@ -171,14 +199,16 @@ const faults: SqliteCase[] = [
   },
   {
     name: 'a failing call does not fail the other calls in its transaction',
-    async run({ createStore: open, Database }) {
-      let poisoned = false
-      const store = open({
+    async run({ createStore, Database }) {
+      let failsRowWrites = false
+      const store = createStore({
         Database: createFaultyDriver(Database, (sql) => {
-          if (poisoned && sql.startsWith('REPLACE')) throw makeDriverError('disk I/O error', 'SQLITE_IOERR', 10)
+          if (failsRowWrites && sql.startsWith('REPLACE')) throw makeDriverError('disk I/O error', 'SQLITE_IOERR', 10)
         }),
       })
-      poisoned = true
+
+      // Only the withdrawal writes with REPLACE, because the acquires take the fast path.
+      failsRowWrites = true
       const results = await Promise.allSettled([
         store.acquire(makeAcquireRequest('a', 'a')),
         store.withdraw('b', 'b'),
@@ -188,86 +218,103 @@ const faults: SqliteCase[] = [
         results.map(({ status }) => status),
         ['fulfilled', 'rejected', 'fulfilled'],
       )
-      poisoned = false
+
+      failsRowWrites = false
       assert.equal((await store.inspect('a'))?.state, 'held')
       assert.equal((await store.inspect('c'))?.state, 'held')
     },
   },
   {
     name: 'a full disk is reported, and the store works again when there is space',
-    async run({ createStore: open, Database }) {
-      const stores: SqliteDatabase[] = []
-      let pages = 8
-      class Small extends Database {
+    async run({ createStore, Database }) {
+      // `max_page_count` simulates a small disk. The store reconnects after an error, and so picks up a new limit.
+      const connections: SqliteDatabase[] = []
+      let maxPages = 8
+      class SmallDiskDatabase extends Database {
         constructor(path: string) {
           super(path)
-          this.exec(`PRAGMA max_page_count = ${pages}`)
-          stores.push(this)
+          this.exec(`PRAGMA max_page_count = ${maxPages}`)
+          connections.push(this)
         }
       }
-      const store = open({ Database: Small })
-      const fill = async () => {
+      const store = createStore({ Database: SmallDiskDatabase })
+      const acquireManyKeys = async () => {
         for (let index = 0; index < 400; index++)
           await store.acquire(makeAcquireRequest(`key-${index}-${'x'.repeat(200)}`, 'a'))
       }
+
       await assert.rejects(
-        fill(),
+        acquireManyKeys(),
         matchNotApplied(/no space is left for .*leases\.db, so nothing was written: free some/),
       )
-      await assert.rejects(fill(), matchNotApplied(/no space is left/))
-      pages = 100_000
-      await fill()
-      assert.ok(stores.length >= 2)
+      await assert.rejects(acquireManyKeys(), matchNotApplied(/no space is left/))
+
+      maxPages = 100_000
+      await acquireManyKeys()
+      assert.ok(connections.length >= 2)
     },
   },
   {
-    name: 'a file deleted and made anew while open is noticed: a stale handle does not go on granting',
-    async run({ createStore: open, path }) {
-      const stale = open()
-      assert.equal((await stale.acquire(makeAcquireRequest('k', 'old'))).is, 'granted')
-      for (const name of [path, `${path}-wal`, `${path}-shm`]) rmSync(name, { force: true })
-      const fresh = open()
-      const granted = await fresh.acquire(makeAcquireRequest('k', 'new'))
-      assert.equal(granted.is, 'granted')
+    name: 'if the file is deleted and created again, an open store switches to the new file and sees its holder',
+    async run({ createStore, path }) {
+      const oldStore = createStore()
+      assert.equal((await oldStore.acquire(makeAcquireRequest('k', 'old'))).is, 'granted')
+
+      for (const file of [path, `${path}-wal`, `${path}-shm`]) rmSync(file, { force: true })
+      const newStore = createStore()
+      const newAnswer = await newStore.acquire(makeAcquireRequest('k', 'new'))
+      assert.equal(newAnswer.is, 'granted')
+
+      // A store checks only every 250 ms whether its file was replaced.
       await waitUntil(
         'the stale lease is lost',
-        async () => (await stale.renew([{ key: 'k', claim: 'old', ttlMs: 30_000 }]))[0]?.is === 'lost',
+        async () => (await oldStore.renew([{ key: 'k', claim: 'old', ttlMs: 30_000 }]))[0]?.is === 'lost',
       )
-      const refused = await stale.acquire(makeAcquireRequest('k', 'late'))
-      assert.ok(refused.is === 'held' && refused.holder === 'holder of new')
+      const refused = await oldStore.acquire(makeAcquireRequest('k', 'late'))
+      assert.ok(refused.is === 'held')
+      assert.equal(refused.holder, 'holder of new')
     },
   },
   {
-    name: 'a token beyond 2^53 - 1 is refused, never rounded',
-    async run({ createStore: open, connect: raw }) {
-      const store = open()
+    name: 'a token above 2^53 - 1 causes an error, and is never rounded',
+    async run({ createStore, connect }) {
+      const store = createStore()
       for (const key of ['last', 'beyond', 'far']) {
         await store.acquire(makeAcquireRequest(key, 'a'))
         await store.release(makeGrant(key, 'a'))
       }
-      const db = raw()
+
+      // The tokens are 2^53 - 2, which leaves room for one more grant, 2^53 + 1, and SQLite's maximum of 2^63 - 1.
+      const db = connect()
       db.exec("UPDATE holdfast_lease SET token = 9007199254740990 WHERE key = 'last'")
       db.exec("UPDATE holdfast_lease SET token = 9007199254740993 WHERE key = 'beyond'")
       db.exec("UPDATE holdfast_lease SET token = 9223372036854775807 WHERE key = 'far'")
-      const last = await store.acquire(makeAcquireRequest('last', 'b'))
-      assert.ok(last.is === 'granted' && last.token === Number.MAX_SAFE_INTEGER)
+
+      const lastGrant = await store.acquire(makeAcquireRequest('last', 'b'))
+      assert.ok(lastGrant.is === 'granted')
+      assert.equal(lastGrant.token, Number.MAX_SAFE_INTEGER)
       await store.release(makeGrant('last', 'b'))
       await assert.rejects(store.acquire(makeAcquireRequest('last', 'c')), matchNotApplied(/2\^53 - 1/))
+
       for (const key of ['beyond', 'far']) {
         await assert.rejects(store.acquire(makeAcquireRequest(key, 'b')), matchNotApplied(/2\^53 - 1/))
         await assert.rejects(store.inspect(key), StoreError)
       }
+
       assert.equal((await store.acquire(makeAcquireRequest('other', 'b'))).is, 'granted')
     },
   },
   {
-    name: 'G13 a row that cannot be read fails its own renewal only',
-    async run({ createStore: open, connect: raw }) {
-      const store = open()
+    name: 'G13 a row that cannot be read fails only its own renewal, not the rest of the batch',
+    async run({ createStore, connect }) {
+      const store = createStore()
       for (const key of ['good', 'bad']) await store.acquire(makeAcquireRequest(key, 'a'))
       await store.acquire(makeAcquireRequest('bad', 'b', { queue: { pollMs: 1_000 } }))
-      raw().exec("UPDATE holdfast_lease SET queue = 'no json', revoked = 1 WHERE key = 'bad'")
+      // `revoked = 1` keeps the renewal off the fast path, which would not parse the damaged queue.
+      connect().exec("UPDATE holdfast_lease SET queue = 'no json', revoked = 1 WHERE key = 'bad'")
+
       const outcomes = await store.renew(['bad', 'good'].map((key) => ({ key, claim: 'a', ttlMs: 1_000 })))
+
       assert.deepEqual(
         outcomes.map(({ is }) => is),
         ['unknown', 'renewed'],
@@ -276,114 +323,145 @@ const faults: SqliteCase[] = [
   },
 ]
 
-const time: SqliteCase[] = [
+const clockCases: SqliteCase[] = [
   {
     name: 'after the clock is set back, a held key stays held and still expires',
-    async run({ createStore: open }) {
+    async run({ createStore }) {
       const clock = new SettableClock()
-      const [one, other] = [open({ clock }), open({ clock })]
-      const first = await one.acquire(makeAcquireRequest('k', 'a', { ttlMs: 300 }))
-      assert.ok(first.is === 'granted')
+      const store = createStore({ clock })
+      const otherStore = createStore({ clock })
+      const firstGrant = await store.acquire(makeAcquireRequest('k', 'a', { ttlMs: 300 }))
+      assert.ok(firstGrant.is === 'granted')
+
       clock.shiftMs = -3_600_000
-      const held = await other.acquire(makeAcquireRequest('k', 'b', { ttlMs: 300 }))
-      assert.ok(held.is === 'held' && held.remainingMs <= 300, JSON.stringify(held))
+      const refused = await otherStore.acquire(makeAcquireRequest('k', 'b', { ttlMs: 300 }))
+      assert.ok(refused.is === 'held', JSON.stringify(refused))
+      assert.ok(refused.remainingMs <= 300, JSON.stringify(refused))
+
       await waitUntil(
         'the other store gets the key',
-        async () => (await other.acquire(makeAcquireRequest('k', 'b', { ttlMs: 60_000 }))).is === 'granted',
+        async () => (await otherStore.acquire(makeAcquireRequest('k', 'b', { ttlMs: 60_000 }))).is === 'granted',
       )
-      assert.deepEqual(await one.renew([{ key: 'k', claim: 'a', ttlMs: 300 }]), [{ is: 'lost', reason: 'taken' }])
-      assert.deepEqual(await one.release(makeGrant('k', 'a')), { is: 'lost', reason: 'taken' })
-      const second = await other.inspect('k')
-      assert.ok(second !== null && second.token > first.token)
-      assert.ok(second.remainingMs > 50_000 && second.remainingMs <= 60_000)
+      assert.deepEqual(await store.renew([{ key: 'k', claim: 'a', ttlMs: 300 }]), [{ is: 'lost', reason: 'taken' }])
+      assert.deepEqual(await store.release(makeGrant('k', 'a')), { is: 'lost', reason: 'taken' })
+
+      const secondLease = await otherStore.inspect('k')
+      assert.ok(secondLease !== null)
+      assert.ok(secondLease.token > firstGrant.token)
+      assert.ok(secondLease.remainingMs > 50_000 && secondLease.remainingMs <= 60_000)
     },
   },
   {
-    name: 'G2 tokens rise over clock steps, for keys that were forgotten too',
-    async run({ createStore: open }) {
+    name: 'G2 tokens keep rising when the clock jumps by a day in either direction, also after the key was pruned',
+    async run({ createStore }) {
       const clock = new SettableClock()
-      const store = open({ clock })
-      let last = 0
-      const next = async (claim: string) => {
+      const store = createStore({ clock })
+      let lastToken = 0
+      const assertNextTokenIsHigher = async (claim: string) => {
         const answer = await store.acquire(makeAcquireRequest('k', claim))
         assert.ok(answer.is === 'granted')
-        assert.ok(answer.token > last, `${answer.token} after ${last}`)
-        last = answer.token
+        assert.ok(answer.token > lastToken, `${answer.token} after ${lastToken}`)
+        lastToken = answer.token
         await store.release(makeGrant('k', claim))
       }
-      await next('a')
+
+      await assertNextTokenIsHigher('a')
       clock.shiftMs = -86_400_000
-      await next('b')
+      await assertNextTokenIsHigher('b')
       clock.shiftMs = 86_400_000
-      await next('c')
+      await assertNextTokenIsHigher('c')
+
       assert.equal(await store.prune({ olderThanMs: 0 }), 1)
       assert.equal(await store.inspect('k'), null)
       clock.shiftMs = -86_400_000
-      await next('d')
+      await assertNextTokenIsHigher('d')
       await store.close()
     },
   },
   {
-    name: 'a clock set back is noticed by every process: the offset is kept in the file',
-    async run({ createStore: open, connect: raw }) {
-      const [backward, right] = [new SettableClock(), new SettableClock()]
-      const [one, other] = [open({ clock: backward }), open({ clock: right })]
-      const sinceMs = Date.now()
-      await other.acquire(makeAcquireRequest('k', 'a', { ttlMs: 60_000 }))
-      backward.shiftMs = -30_000
-      const before = [await one.inspect('k')]
-      for await (const record of one.list()) before.push(record)
-      assert.equal(before.length, 2)
-      for (const record of before) assert.ok(record !== null && record.remainingMs <= 60_000, JSON.stringify(record))
-      await one.renew([{ key: 'k', claim: 'a', ttlMs: 60_000 }])
-      const row = raw().prepare('SELECT offset_ms FROM holdfast_file').get() as { offset_ms: number }
-      assert.ok(row.offset_ms >= 30_000 - (Date.now() - sinceMs) && row.offset_ms <= 30_000, String(row.offset_ms))
-      const shown = await one.inspect('k')
-      assert.ok(shown !== null && shown.remainingMs > 50_000 && shown.remainingMs <= 60_000)
-      assert.deepEqual(await other.release(makeGrant('k', 'a')), { is: 'released' })
+    name: 'a store whose clock is set back saves the offset in the file, where every process can read it',
+    async run({ createStore, connect }) {
+      const shiftedClock = new SettableClock()
+      const correctClock = new SettableClock()
+      const store = createStore({ clock: shiftedClock })
+      const otherStore = createStore({ clock: correctClock })
+      const startMs = Date.now()
+      await otherStore.acquire(makeAcquireRequest('k', 'a', { ttlMs: 60_000 }))
+      shiftedClock.shiftMs = -30_000
+
+      // Reads do not raise the offset, but they must not report more than the TTL either.
+      const recordsBeforeRenewal = [await store.inspect('k')]
+      for await (const record of store.list()) recordsBeforeRenewal.push(record)
+      assert.equal(recordsBeforeRenewal.length, 2)
+      for (const record of recordsBeforeRenewal)
+        assert.ok(record !== null && record.remainingMs <= 60_000, JSON.stringify(record))
+
+      // The renewal raises the offset by the 30 s of the jump, less the real time that has passed since the grant.
+      await store.renew([{ key: 'k', claim: 'a', ttlMs: 60_000 }])
+      const row = connect().prepare('SELECT offset_ms FROM holdfast_file').get() as { offset_ms: number }
+      assert.ok(row.offset_ms >= 30_000 - (Date.now() - startMs) && row.offset_ms <= 30_000, String(row.offset_ms))
+
+      const renewedRecord = await store.inspect('k')
+      assert.ok(renewedRecord !== null)
+      assert.ok(renewedRecord.remainingMs > 50_000 && renewedRecord.remainingMs <= 60_000)
+      assert.deepEqual(await otherStore.release(makeGrant('k', 'a')), { is: 'released' })
     },
   },
 ]
 
-const upkeep: SqliteCase[] = [
+const maintenanceCases: SqliteCase[] = [
   {
-    name: 'prune keeps a token that is ahead of the clock, which would move those of all keys',
-    async run({ createStore: open }) {
-      const store = open()
+    name: 'prune keeps a key whose token is ahead of the clock, so that the tokens of other keys do not jump',
+    async run({ createStore }) {
+      const store = createStore()
+      // A new key starts above the highest pruned token, and 9e15 is far above the current time in microseconds.
       await store.acquire(makeAcquireRequest('ahead', 'a', { tokenFloor: 9e15 }))
       await store.release(makeGrant('ahead', 'a'))
+
       assert.equal(await store.prune({ olderThanMs: 0 }), 0)
-      const another = await store.acquire(makeAcquireRequest('another', 'a'))
-      assert.ok(another.is === 'granted' && another.token < 9e15)
-      const again = await store.acquire(makeAcquireRequest('ahead', 'b'))
-      assert.ok(again.is === 'granted' && again.token === 9e15 + 1)
+
+      const newKeyGrant = await store.acquire(makeAcquireRequest('another', 'a'))
+      assert.ok(newKeyGrant.is === 'granted')
+      assert.ok(newKeyGrant.token < 9e15)
+
+      const keptKeyGrant = await store.acquire(makeAcquireRequest('ahead', 'b'))
+      assert.ok(keptKeyGrant.is === 'granted')
+      assert.equal(keptKeyGrant.token, 9e15 + 1)
     },
   },
   {
-    name: 'prune forgets free keys only, and after the retention by itself',
-    async run({ createStore: open, connect: raw }) {
-      const store = open({ retentionMs: 0, endedRetentionMs: 60_000 })
+    name: 'free keys are pruned in the background and by prune(), but held keys and withdrawn claims are kept',
+    async run({ createStore, connect }) {
+      const store = createStore({ retentionMs: 0, endedRetentionMs: 60_000 })
       await store.acquire(makeAcquireRequest('held', 'a'))
       await store.withdraw('ended', 'z')
       for (let round = 0; round < 300; round++) {
         await store.acquire(makeAcquireRequest(`free-${round}`, 'a'))
         await store.release(makeGrant(`free-${round}`, 'a'))
       }
-      const count = () => Number(Object.values(raw().prepare('SELECT count(*) FROM holdfast_lease').get() as object)[0])
-      await waitUntil('rows are pruned', () => count() < 302)
+      const countRows = () =>
+        Number(Object.values(connect().prepare('SELECT count(*) FROM holdfast_lease').get() as object)[0])
+
+      // 302 keys were written, so a lower count shows that background pruning has run.
+      await waitUntil('rows are pruned', () => countRows() < 302)
+
       await store.prune()
-      assert.equal(count(), 2)
-      assert.ok((await store.inspect('held'))?.state === 'held')
+      assert.equal(countRows(), 2)
+      assert.equal((await store.inspect('held'))?.state, 'held')
       const refused = await store.acquire(makeAcquireRequest('ended', 'z'))
-      assert.ok(refused.is === 'held' && refused.because === 'ended')
+      assert.ok(refused.is === 'held')
+      assert.equal(refused.because, 'ended')
+
       await assert.rejects(store.prune({ olderThanMs: Number.NaN }), /olderThanMs must be/)
     },
   },
   {
-    name: 'G11 list gives every key once, in the order of its bytes, over many pages',
-    async run({ createStore: open }) {
-      const store = open()
-      const names = [
+    name: 'G11 list returns every key once and in byte order across several pages, and matches a prefix literally',
+    async run({ createStore }) {
+      const store = createStore()
+      // `%` and `_` are wildcards of LIKE. U+10000 and U+FFFF sort differently in UTF-8 and in JavaScript's UTF-16.
+      // The 450 numbered keys span three pages of 200.
+      const keys = [
         'ä',
         'z',
         'Z',
@@ -394,66 +472,78 @@ const upkeep: SqliteCase[] = [
         '\uffff',
         ...Array.from({ length: 450 }, (_, index) => `n/${index}`),
       ]
-      await Promise.all(names.map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
-      const listed: string[] = []
-      for await (const { key } of store.list()) listed.push(key)
+      await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
+
+      const listedKeys: string[] = []
+      for await (const { key } of store.list()) listedKeys.push(key)
       assert.deepEqual(
-        listed,
-        [...names].sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b))),
+        listedKeys,
+        [...keys].sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b))),
       )
-      const under: string[] = []
-      for await (const { key } of store.list({ prefix: 'n/' })) under.push(key)
-      assert.equal(under.length, 450)
-      const percent: string[] = []
-      for await (const { key } of store.list({ prefix: 'a%' })) percent.push(key)
-      assert.deepEqual(percent, ['a%'])
+
+      const numberedKeys: string[] = []
+      for await (const { key } of store.list({ prefix: 'n/' })) numberedKeys.push(key)
+      assert.equal(numberedKeys.length, 450)
+
+      const percentKeys: string[] = []
+      for await (const { key } of store.list({ prefix: 'a%' })) percentKeys.push(key)
+      assert.deepEqual(percentKeys, ['a%'])
     },
   },
   {
-    name: 'renew takes a thousand leases, in order',
-    async run({ createStore: open }) {
-      const store = open()
+    name: 'renewing a thousand leases returns their outcomes in the order of the request',
+    async run({ createStore }) {
+      const store = createStore()
       const keys = Array.from({ length: 1_000 }, (_, index) => `k${index}`)
+      // Every third key is never acquired, so that the outcomes differ.
       await Promise.all(
         keys.filter((_, index) => index % 3 > 0).map((key) => store.acquire(makeAcquireRequest(key, 'a'))),
       )
+
       const outcomes = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: 5_000 })))
+
       assert.deepEqual(
         outcomes.map(({ is }) => is),
         keys.map((_, index) => (index % 3 > 0 ? 'renewed' : 'lost')),
       )
+
       assert.deepEqual(await store.renew([]), [])
     },
   },
   {
-    name: 'a release wakes a watcher on another connection, and its watch ends with the signal',
-    async run({ createStore: open }) {
-      const [holder, waiter] = [open(), open()]
-      await holder.acquire(makeAcquireRequest('k', 'a'))
-      const end = new AbortController()
-      const watch = waiter.watch('k', { claim: 'b', signal: end.signal })[Symbol.asyncIterator]()
-      let woken = false
+    name: 'a release wakes a watcher on another connection, and aborting the signal ends the watch',
+    async run({ createStore }) {
+      const holderStore = createStore()
+      const waiterStore = createStore()
+      await holderStore.acquire(makeAcquireRequest('k', 'a'))
+      const controller = new AbortController()
+      const watch = waiterStore.watch('k', { claim: 'b', signal: controller.signal })[Symbol.asyncIterator]()
+      let isWoken = false
       const wakeUp = watch.next().then(({ done }) => {
-        woken = done !== true
+        isWoken = done !== true
       })
-      await holder.acquire(makeAcquireRequest('other', 'x'))
-      assert.equal(woken, false)
-      await holder.release(makeGrant('k', 'a'))
+
+      await holderStore.acquire(makeAcquireRequest('other', 'x'))
+      assert.equal(isWoken, false)
+
+      await holderStore.release(makeGrant('k', 'a'))
       await wakeUp
-      assert.equal(woken, true)
-      const last = watch.next()
-      end.abort()
-      for (let result = await last; result.done !== true; ) result = await watch.next()
+      assert.equal(isWoken, true)
+
+      // Drains any remaining wake-ups. If the abort did not end the watch, the case would time out here.
+      const pendingNext = watch.next()
+      controller.abort()
+      for (let result = await pendingNext; result.done !== true; ) result = await watch.next()
     },
   },
 ]
 
 export const storeCases: readonly SqliteCase[] = [
   ...openFileCases,
-  ...waiting,
-  ...faults,
-  ...time,
-  ...upkeep,
+  ...writeLockCases,
+  ...faultCases,
+  ...clockCases,
+  ...maintenanceCases,
   ...limitCases,
   ...goldenDataCases,
 ]
