@@ -230,6 +230,10 @@ const tokenCases: SqliteCase[] = admitVariants.flatMap(({ name, admit }): Sqlite
 
       assert.throws(() => inTransaction(db, () => admit(db, makeGrant('k', 'b', 4), 'Invoice')), matchStaleToken(5))
       inTransaction(db, () => admit(db, makeGrant('k', 'a', 5), 'Invoice'))
+
+      // This transaction catches the error and commits, so that no rollback can hide a change to the fence.
+      inTransaction(db, () => assert.throws(() => admit(db, makeGrant('k', 'b', 4), 'Invoice'), matchStaleToken(5)))
+      inTransaction(db, () => admit(db, makeGrant('k', 'a', 5), 'Invoice'))
     },
   },
   {
@@ -328,6 +332,17 @@ const usageCases: SqliteCase[] = [
 
       db.close()
       assert.throws(() => fence.admit(db, makeGrant('k', 'a')), /db must be an open connection/)
+    },
+  },
+  {
+    name: 'admit rejects an invalid token before it sends any statement',
+    run() {
+      const unusableDb: SqliteFenceDatabase = { prepare: (sql) => assert.fail(sql), exec: (sql) => assert.fail(sql) }
+
+      assert.throws(
+        () => sqliteFence().admit(unusableDb, makeGrant('k', 'a', Number.NaN)),
+        (error) => error instanceof InvalidArgumentError && error.option === 'grant.token',
+      )
     },
   },
   {

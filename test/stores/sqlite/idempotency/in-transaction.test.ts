@@ -66,7 +66,10 @@ describe('onceInTransaction on SQLite', () => {
     pay()
     expect(() => pay(undefined, { fingerprint: 'h1-other' })).toThrow(KeyReusedError)
 
-    await clock.advance(60_001)
+    await clock.advance(59_999)
+    expect(() => pay(undefined, { fingerprint: 'h1-other' })).toThrow(KeyReusedError)
+
+    await clock.advance(2)
     pay(undefined, { fingerprint: 'h1-other' })
     expect(readBalance()).toBe(800)
   })

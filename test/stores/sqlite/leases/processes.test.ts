@@ -131,6 +131,7 @@ describe('the SQLite store in several processes', () => {
       expect(output).toEqual([
         { outcome: 'none', message: expect.stringMatching(/leases\.db cannot be (written|opened)/) },
       ])
+      expect(output).toMatchObject([{ message: expect.stringContaining('write the file and its directory') }])
     }
 
     chmodSync(folder, 0o755) // so that the folder can be removed
