@@ -1,5 +1,5 @@
-// The JSON gateway of etcd as it is found in clusters: below a path of a proxy, switched off, or unable to reach its
-// own server.
+// The store talks to etcd's JSON gateway. These tests cover the deployments that users have: a gateway behind a reverse
+// proxy, one that is disabled, and one that cannot connect to its own server.
 import { createServer, request } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -10,29 +10,31 @@ import { CertificateAuthority } from '../../../servers/certificates.js'
 import { EtcdServer } from '../../../servers/etcd.js'
 
 const HOUR_MS = 3_600_000
-/** Ten seconds pass in one. */
-const fast: Clock = { ...systemClock, monoMs: () => 10 * systemClock.monoMs() }
+/** Runs ten times as fast as real time. */
+const fastClock: Clock = { ...systemClock, monoMs: () => 10 * systemClock.monoMs() }
 
-/** A proxy that passes on what is below a path, without that path. */
-async function proxyBelow(path: string, port: number) {
-  const server = createServer((asked, answered) => {
-    const { url = '', method = '', headers } = asked
-    if (!url.startsWith(`${path}/`)) {
-      answered.writeHead(404).end('no such page')
+/** Forwards the requests under `pathPrefix` to `port`, without that prefix. Any other request gets a 404. */
+async function startReverseProxy(pathPrefix: string, port: number) {
+  const server = createServer((clientRequest, clientResponse) => {
+    const { url = '', method = '', headers } = clientRequest
+    if (!url.startsWith(`${pathPrefix}/`)) {
+      clientResponse.writeHead(404).end('no such page')
       return
     }
-    const passed = request({ port, method, headers, path: url.slice(path.length) }, (answer) => {
-      answered.writeHead(answer.statusCode ?? 502, answer.headers)
-      answer.pipe(answered)
+
+    const etcdRequest = request({ port, method, headers, path: url.slice(pathPrefix.length) }, (etcdResponse) => {
+      clientResponse.writeHead(etcdResponse.statusCode ?? 502, etcdResponse.headers)
+      etcdResponse.pipe(clientResponse)
     })
-    passed.on('error', () => answered.destroy())
-    answered.on('close', () => passed.destroy())
-    asked.pipe(passed)
+    etcdRequest.on('error', () => clientResponse.destroy())
+    clientResponse.on('close', () => etcdRequest.destroy())
+    clientRequest.pipe(etcdRequest)
   })
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
+
   const close = async () => {
     server.closeAllConnections()
-    await new Promise((closed) => server.close(closed))
+    await new Promise((resolve) => server.close(resolve))
   }
   return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`, close }
 }
@@ -41,120 +43,144 @@ describe('the JSON gateway of etcd', () => {
   const authority = new CertificateAuthority()
   authority.issue('server-only', { usage: 'serverAuth' })
   authority.issue('client')
-  const fetch = authority.fetchAs('client')
+  const tlsFetch = authority.fetchAs('client')
+
   let server: EtcdServer
-  let withoutGateway: EtcdServer
-  let broken: EtcdServer
-  let proxy: Awaited<ReturnType<typeof proxyBelow>>
+  /** Also rejects every host name except 127.0.0.1. */
+  let serverWithoutGateway: EtcdServer
+  /** Its gateway connects to etcd with the server's certificate, and fails because that is not valid for clients. */
+  let serverWithBrokenGateway: EtcdServer
+  let proxy: Awaited<ReturnType<typeof startReverseProxy>>
+
   beforeAll(async () => {
-    const fast = '--unsafe-no-fsync'
+    const noFsync = '--unsafe-no-fsync'
     server = await EtcdServer.start()
-    withoutGateway = await EtcdServer.start([fast, '--enable-grpc-gateway=false', '--host-whitelist', '127.0.0.1'])
-    broken = await EtcdServer.start([fast], { args: authority.etcdTlsArgs('server-only'), fetch })
-    proxy = await proxyBelow('/etcd', server.port)
+    serverWithoutGateway = await EtcdServer.start([
+      noFsync,
+      '--enable-grpc-gateway=false',
+      '--host-whitelist',
+      '127.0.0.1',
+    ])
+    serverWithBrokenGateway = await EtcdServer.start([noFsync], {
+      args: authority.etcdTlsArgs('server-only'),
+      fetch: tlsFetch,
+    })
+    proxy = await startReverseProxy('/etcd', server.port)
   })
   afterAll(async () => {
     await proxy?.close()
-    for (const one of [server, withoutGateway, broken]) await one?.stop()
+    for (const etcd of [server, serverWithoutGateway, serverWithBrokenGateway]) await etcd?.stop()
     authority.remove()
   })
 
-  const open = (options: Partial<EtcdStoreOptions>) => etcdStore({ endpoints: [server.url], ...options })
-  const ask = (key: string) => ({ key, claim: 'a', holder: 'h', ttlMs: HOUR_MS })
+  const createStore = (options: Partial<EtcdStoreOptions>) => etcdStore({ endpoints: [server.url], ...options })
+  const makeRequest = (key: string) => ({ key, claim: 'a', holder: 'h', ttlMs: HOUR_MS })
 
   it.each([
-    ['below a path of a proxy', () => `${proxy.url}/etcd`],
-    ['below a path that ends with a slash', () => `${proxy.url}/etcd/`],
-    ['at the URL of its API', () => `${proxy.url}/etcd/v3`],
-    ['at an older version of its API', () => `${server.url}/v3beta`],
-  ])('is used %s, also for waiting', async (_, urlOf) => {
-    const [holder, waiter] = [1, 2].map(() => createLeases({ store: open({ endpoints: [urlOf()] }) }))
+    ['a path on a proxy', () => `${proxy.url}/etcd`],
+    ['a path with a trailing slash', () => `${proxy.url}/etcd/`],
+    ['a path that includes /v3', () => `${proxy.url}/etcd/v3`],
+    ['the older /v3beta path', () => `${server.url}/v3beta`],
+  ])('clients can acquire, renew, wait and release through an endpoint with %s', async (_, getUrl) => {
+    const [holder, waiter] = [1, 2].map(() => createLeases({ store: createStore({ endpoints: [getUrl()] }) }))
+
     const lease = await holder?.acquire('k')
     const waiting = waiter?.acquire('k', { waitMs: 20_000 })
     await lease?.renew()
     await lease?.release()
     await (await waiting)?.release()
+
     await holder?.close()
     await waiter?.close()
   })
 
-  it('may be missing at one endpoint: the next one is asked, for one lease and for several at once', async () => {
-    const store = open({ endpoints: [withoutGateway.url, server.url] })
+  it('if the first endpoint has no gateway, the next one grants a single acquire and then concurrent ones', async () => {
+    const store = createStore({ endpoints: [serverWithoutGateway.url, server.url] })
     const keys = ['one', 'two', 'three']
-    expect(await store.acquire(ask('alone'))).toMatchObject({ is: 'granted' })
-    const answers = await Promise.all(keys.map((key) => store.acquire({ ...ask(key), shares: true })))
-    expect(answers).toMatchObject(keys.map(() => ({ is: 'granted' })))
+
+    expect(await store.acquire(makeRequest('alone'))).toMatchObject({ is: 'granted' })
+
+    const results = await Promise.all(keys.map((key) => store.acquire({ ...makeRequest(key), shares: true })))
+    expect(results).toMatchObject(keys.map(() => ({ is: 'granted' })))
     await store.close()
   })
 
+  // A starting server or a reloading proxy can look misconfigured for a moment, so the error is not permanent at first.
   it.concurrent.each<[string, () => Partial<EtcdStoreOptions>, RegExp]>([
-    ['is switched off', () => ({ endpoints: [withoutGateway.url] }), /set --enable-grpc-gateway/],
-    ['is below another path', () => ({ endpoints: [proxy.url] }), /behind a proxy, include the path in `endpoints`/],
+    ['is disabled', () => ({ endpoints: [serverWithoutGateway.url] }), /set --enable-grpc-gateway/],
+    ['is under another path', () => ({ endpoints: [proxy.url] }), /behind a proxy, include the path in `endpoints`/],
     [
       'cannot connect to etcd',
-      () => ({ endpoints: [broken.url], fetch }),
+      () => ({ endpoints: [serverWithBrokenGateway.url], fetch: tlsFetch }),
       /must also be valid for clients.*clientAuth/,
     ],
     [
-      'is not asked by its name',
-      () => ({ endpoints: [withoutGateway.url.replace('127.0.0.1', 'localhost')] }),
+      'rejects the host name',
+      () => ({ endpoints: [serverWithoutGateway.url.replace('127.0.0.1', 'localhost')] }),
       /--host-whitelist/,
     ],
     ['has no TLS', () => ({ endpoints: [server.url.replace('http', 'https')] }), /no connection to etcd.*TLS/],
     [
-      'has a certificate of an unknown authority',
-      () => ({ endpoints: [broken.url] }),
+      'has a certificate from an unknown authority',
+      () => ({ endpoints: [serverWithBrokenGateway.url] }),
       /no connection to etcd.*certificate/,
     ],
-  ])('that %s is an error that says what to do, and ends a wait after 15 s', async (_, options, advice) => {
-    const error = { code: 'STORE_ERROR', outcome: 'none', message: expect.stringMatching(advice) }
-    const store = open({ ...options(), clock: fast })
-    const fromMs = fast.monoMs() // The 15 s count from the first failure.
-    await expect(store.acquire(ask('k'))).rejects.toMatchObject({ outcome: 'none', permanent: false })
+  ])('if the gateway %s, a wait fails after 15 s with a permanent error and advice', async (_, getOptions, advice) => {
+    const expectedError = { code: 'STORE_ERROR', outcome: 'none', message: expect.stringMatching(advice) }
+    const store = createStore({ ...getOptions(), clock: fastClock })
+
+    const startMs = fastClock.monoMs() // The 15 s count from the first failure.
+    await expect(store.acquire(makeRequest('k'))).rejects.toMatchObject({ outcome: 'none', permanent: false })
+
     const client = createLeases({ store })
-    await expect(client.acquire('k', { waitMs: HOUR_MS })).rejects.toMatchObject({ ...error, permanent: true })
-    expect(fast.monoMs() - fromMs).toBeGreaterThan(14_000)
+    await expect(client.acquire('k', { waitMs: HOUR_MS })).rejects.toMatchObject({ ...expectedError, permanent: true })
+    expect(fastClock.monoMs() - startMs).toBeGreaterThan(14_000)
     await client.close()
   })
 
-  describe.each(['store', 'fence'])('behind a proxy that fails a write of the %s', (user) => {
+  describe.each(['store', 'fence'])('when a proxy returns an error page for a write of the %s', (writer) => {
     it.each([
       [502, 'the next'],
       [503, 'the next'],
       [504, 'the next'],
       [413, 'the same'],
       [429, 'the same'],
-    ])('with %d gets that write once, and %s endpoint gets the following one', async (status, expected) => {
-      const writtenTo: string[] = []
+    ])('after HTTP %d, the write is not resent, and a retry goes to %s endpoint', async (status, expectedEndpoint) => {
+      const writeUrls: string[] = []
       const options: EtcdStoreOptions = {
         endpoints: [server.url, `${proxy.url}/etcd`],
         async fetch(url, init) {
-          const isFirstWrite = url.endsWith('/txn') && writtenTo.push(url) === 1
+          const isFirstWrite = url.endsWith('/txn') && writeUrls.push(url) === 1
           return isFirstWrite ? new Response('an error page', { status }) : globalThis.fetch(url, init)
         },
       }
-      const [store, fence] = [etcdStore(options), etcdFence(options)]
-      const grant = { ...ask(`${user} ${status}`), token: 1 }
-      const write = () => (user === 'store' ? store.acquire(grant) : fence.put(grant, 'total', '5'))
+      const store = etcdStore(options)
+      const fence = etcdFence(options)
+      const grant = { ...makeRequest(`${writer} ${status}`), token: 1 }
+      const write = () => (writer === 'store' ? store.acquire(grant) : fence.put(grant, 'total', '5'))
+
       await expect(write()).rejects.toMatchObject({ outcome: 'unknown' })
-      expect(writtenTo).toHaveLength(1)
+      expect(writeUrls).toHaveLength(1)
+
       await write()
-      expect(writtenTo[1] === writtenTo[0] ? 'the same' : 'the next').toBe(expected)
+      expect(writeUrls[1] === writeUrls[0] ? 'the same' : 'the next').toBe(expectedEndpoint)
       await store.close()
     })
   })
 
-  it('that answers for a moment as if it were missing, as while a proxy reloads, ends no wait', async () => {
-    let missing = 3
-    const store = open({
+  it('a wait survives a few 404 responses, such as those of a reloading proxy', async () => {
+    let failuresLeft = 3
+    const store = createStore({
       fetch: async (url, init) =>
-        missing-- > 0
+        failuresLeft-- > 0
           ? { status: 404, body: null, text: async () => 'default backend - 404' }
           : globalThis.fetch(url, init),
     })
     const client = createLeases({ store })
+
     const lease = await client.acquire('reloaded', { waitMs: HOUR_MS })
-    expect(missing).toBeLessThan(0)
+
+    expect(failuresLeft).toBeLessThan(0)
     await lease.release()
     await client.close()
   })

@@ -1,5 +1,5 @@
-// etcd that demands certificates of its clients, through a `fetch` that brings them; and certificates together with
-// users.
+// The store and the fence on an etcd that requires client certificates, which a custom `fetch` presents. The last test
+// also enables etcd's password authentication.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdStoreOptions, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
@@ -11,83 +11,92 @@ const HOUR_MS = 3_600_000
 
 describe('etcd with client certificates', () => {
   const authority = new CertificateAuthority()
-  authority.issue('server', { subject: '/CN=app' }) // which must not become the user of requests without one
+  // The server's Common Name is that of an etcd user. A request without credentials must not run as that user.
+  authority.issue('server', { subject: '/CN=app' })
   authority.issue('client')
   authority.issue('nameless', { subject: '/O=jobs' })
-  const fetch = authority.fetchAs('client')
+  const tlsFetch = authority.fetchAs('client')
+
   const servers: EtcdServer[] = []
-  const start = async () => {
-    const server = await EtcdServer.start(undefined, { args: authority.etcdTlsArgs('server'), fetch })
+  const startServer = async () => {
+    const server = await EtcdServer.start(undefined, { args: authority.etcdTlsArgs('server'), fetch: tlsFetch })
     servers.push(server)
     return server
   }
   let server: EtcdServer
   beforeAll(async () => {
-    server = await start()
+    server = await startServer()
   })
   afterAll(async () => {
-    for (const one of servers) await one.stop()
+    for (const etcd of servers) await etcd.stop()
     authority.remove()
   })
 
-  it('leases, waiting and fences go through a fetch that brings certificates', async () => {
-    const store = () => etcdStore({ endpoints: [server.url], fetch })
-    const [one, two] = [createLeases({ store: store() }), createLeases({ store: store() })]
-    const first = await one.acquire('k')
-    await first.renew()
-    const waiting = two.acquire('k', { waitMs: 20_000 })
-    await waitUntil('a waiter', async () => (await store().inspect('k'))?.waiters.length === 1)
-    await first.release()
-    const second = await waiting
-    expect(second.token).toBeGreaterThan(first.token)
-    const fence = etcdFence({ endpoints: [server.url], fetch })
-    await fence.put(second.grant, 'register', 'second')
-    await expect(fence.put(first.grant, 'register', 'first')).rejects.toMatchObject({ code: 'STALE_TOKEN' })
-    await second.release()
-    await one.close()
-    await two.close()
+  it('leases, waiting and fences work through a fetch that presents a client certificate', async () => {
+    const createStore = () => etcdStore({ endpoints: [server.url], fetch: tlsFetch })
+    const holder = createLeases({ store: createStore() })
+    const waiter = createLeases({ store: createStore() })
+
+    const firstLease = await holder.acquire('k')
+    await firstLease.renew()
+    const waiting = waiter.acquire('k', { waitMs: 20_000 })
+    await waitUntil('a waiter', async () => (await createStore().inspect('k'))?.waiters.length === 1)
+    await firstLease.release()
+    const secondLease = await waiting
+    expect(secondLease.token).toBeGreaterThan(firstLease.token)
+
+    const fence = etcdFence({ endpoints: [server.url], fetch: tlsFetch })
+    await fence.put(secondLease.grant, 'register', 'second')
+    await expect(fence.put(firstLease.grant, 'register', 'first')).rejects.toMatchObject({ code: 'STALE_TOKEN' })
+
+    await secondLease.release()
+    await holder.close()
+    await waiter.close()
   })
 
-  it('without a certificate nothing is done, and the error says why', async () => {
+  it('without a custom fetch, an acquire fails with a certificate error, and it also fails over plain HTTP', async () => {
     const request = { key: 'k', claim: 'a', holder: 'h', ttlMs: 10_000 }
-    const stranger = etcdStore({ endpoints: [server.url] })
-    const error = await stranger.acquire(request).catch((thrown: unknown) => thrown)
+
+    const defaultFetchStore = etcdStore({ endpoints: [server.url] })
+    const error = await defaultFetchStore.acquire(request).catch((thrown: unknown) => thrown)
     expect(error).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/no connection to etcd.*(CERT|SIGN|VERIFY)/),
     })
-    const plain = etcdStore({ endpoints: [server.url.replace('https', 'http')] })
-    await expect(plain.acquire(request)).rejects.toMatchObject({ code: 'STORE_ERROR' })
+
+    const plainHttpStore = etcdStore({ endpoints: [server.url.replace('https', 'http')] })
+    await expect(plainHttpStore.acquire(request)).rejects.toMatchObject({ code: 'STORE_ERROR' })
   })
 
-  it('with users as well, a lease needs a certificate without a Common Name, a user and a password', async () => {
-    const { url } = await start()
-    const tls = ['--cacert', 'ca.pem', '--cert', 'client.pem', '--key', 'client.key']
-    await enableAuth(url, ...tls.map((one) => (one.startsWith('--') ? one : authority.file(one))))
-    const open = (options: Partial<EtcdStoreOptions>) =>
+  it('with authentication enabled, a client needs a password and a certificate without a Common Name', async () => {
+    const { url } = await startServer()
+    const tlsFlags = ['--cacert', 'ca.pem', '--cert', 'client.pem', '--key', 'client.key']
+    await enableAuth(url, ...tlsFlags.map((arg) => (arg.startsWith('--') ? arg : authority.file(arg))))
+    const createClient = (options: Partial<EtcdStoreOptions>) =>
       createLeases({ store: etcdStore({ endpoints: [url], ...options }) })
-    const user = { user: 'app', password: 'p' }
-    const nameless = authority.fetchAs('nameless')
+    const credentials = { user: 'app', password: 'p' }
+    const fetchWithoutCommonName = authority.fetchAs('nameless')
 
-    const client = open({ fetch: nameless, ...user })
+    const client = createClient({ fetch: fetchWithoutCommonName, ...credentials })
     const lease = await client.acquire('k')
     await lease.renew()
     await lease.release()
     await client.close()
 
+    // Every other combination fails permanently, with advice.
     for (const [options, advice] of [
-      [{ fetch, ...user }, /rejects client certificates that have a Common Name: use one without/],
-      [{ fetch }, /rejects client certificates that have a Common Name.*pass `user` and `password`/],
-      [{ fetch: nameless }, /pass `user` and `password`, even if you use a client certificate/],
+      [{ fetch: tlsFetch, ...credentials }, /rejects client certificates that have a Common Name: use one without/],
+      [{ fetch: tlsFetch }, /rejects client certificates that have a Common Name.*pass `user` and `password`/],
+      [{ fetch: fetchWithoutCommonName }, /pass `user` and `password`, even if you use a client certificate/],
     ] as const) {
-      const refused = open(options)
-      await expect(refused.acquire('k', { waitMs: HOUR_MS })).rejects.toMatchObject({
+      const rejectedClient = createClient(options)
+      await expect(rejectedClient.acquire('k', { waitMs: HOUR_MS })).rejects.toMatchObject({
         code: 'STORE_ERROR',
         outcome: 'none',
         permanent: true,
         message: expect.stringMatching(advice),
       })
-      await refused.close()
+      await rejectedClient.close()
     }
   })
 })

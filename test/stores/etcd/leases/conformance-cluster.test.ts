@@ -1,4 +1,5 @@
-// The etcd store under the whole suite on three servers that vote. Only the topology is new, so it runs in the soak.
+// Runs the conformance suite on an etcd cluster of three members. Only the topology differs from conformance.test.ts,
+// so this file runs only in the soak.
 import { describe } from 'vitest'
 import { EtcdCluster } from '../../../servers/etcd.js'
 import { defineConformanceTests } from '../conformance.js'

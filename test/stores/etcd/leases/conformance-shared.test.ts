@@ -1,10 +1,11 @@
-// The etcd store under the suite with claims that share their etcd leases, as those of a client do.
+// Runs the conformance suite with keys that share an etcd lease (the server's own TTL object), as the automatically
+// renewed keys of a client do.
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer } from '../../../servers/etcd.js'
 import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { defineConformanceTests } from '../conformance.js'
 
-function sharing(store: EtcdStore): EtcdStore {
+function withSharedEtcdLeases(store: EtcdStore): EtcdStore {
   return {
     ...store,
     acquire: (request, call) => store.acquire({ ...request, shares: true }, call),
@@ -20,8 +21,8 @@ defineConformanceTests(
   'etcd, shared leases',
   () => EtcdServer.start(),
   ({ url }) => [url],
-  (options) => sharing(etcdStore(options)),
-  // In this case the holder and its rival use one store. They share an etcd lease, so the rival's acquire may extend the
-  // holder's key. shared-leases.test.ts checks the remaining time with a rival in another process.
+  (options) => withSharedEtcdLeases(etcdStore(options)),
+  // In the excluded case, the holder and its rival use one store. They share an etcd lease, so the rival's acquire may
+  // extend the holder's key. shared-leases.test.ts checks the remaining time with a rival in another process.
   extendedConformance.filter(({ id }) => id !== 'G13-remaining-is-an-upper-bound'),
 )

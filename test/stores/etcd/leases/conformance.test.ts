@@ -1,5 +1,4 @@
-// The etcd store under the whole suite on one server.
-
+// Runs the conformance suite on a single etcd server.
 import { EtcdServer } from '../../../servers/etcd.js'
 import { defineConformanceTests } from '../conformance.js'
 

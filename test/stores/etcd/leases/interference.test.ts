@@ -1,4 +1,5 @@
-// What happens between the requests of one operation: time passes, etcd leases expire, others write, answers are spoilt.
+// One operation of the store can take several requests. These tests intercept the store's `fetch` to interfere between
+// them: they skip time, expire an etcd lease (the server's own TTL object), write as a rival, or alter a response.
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
@@ -15,349 +16,425 @@ beforeAll(async () => {
 })
 afterAll(() => server?.stop())
 
-let keys = 0
-const fresh = (more: { ttlMs?: number; shares?: boolean } = {}) => ({
-  key: `key ${keys++}`,
+let nextId = 0
+
+/** Describes a lease on a new key. The result can be passed to `acquire`, `renew` and `release`. */
+const makeLease = (overrides: { ttlMs?: number; shares?: boolean } = {}) => ({
+  key: `key ${nextId++}`,
   claim: 'a',
   holder: 'h',
   token: 1,
   ttlMs: HOUR_MS,
-  ...more,
+  ...overrides,
 })
 
-async function post(path: string, body: object) {
+/** Sends a request directly to etcd, so that it is not intercepted. */
+async function postToEtcd(path: string, body: object) {
   const response = await fetch(`${server.url}/v3${path}`, { method: 'POST', body: JSON.stringify(body) })
   expect(response.status).toBe(200)
   return (await response.json()) as { kvs?: { key: string; lease?: string }[] }
 }
 
-type Interference = (send: () => Promise<Response>, body: string) => Promise<Response>
+type Interceptor = (send: () => Promise<Response>, body: string) => Promise<Response>
 
-/** A store with a prefix of its own. `on` puts a function in the way of all later requests to a path. */
-function open(prefix = `${keys++}/`) {
+/** Creates a store with a new prefix. Pass the prefix of another store to act as a second process on its keys. */
+function setUp(prefix = `${nextId++}/`) {
   const clock = createLenientClock()
-  const interferences = new Map<string, Interference>()
-  const paths: string[] = []
+  const interceptorsByPath = new Map<string, Interceptor>()
+  const requestedPaths: string[] = []
   const store = etcdStore({
     endpoints: [server.url],
     prefix,
+    // Skipped time also advances the wall clock.
     clock: { ...clock, wallMs: () => systemClock.wallMs() + Math.round(clock.monoMs() - systemClock.monoMs()) },
     fetch(url, init) {
       const path = url.slice(`${server.url}/v3`.length)
       const send = () => fetch(url, init)
-      paths.push(path)
-      return interferences.get(path)?.(send, init.body) ?? send()
+      requestedPaths.push(path)
+      return interceptorsByPath.get(path)?.(send, init.body) ?? send()
     },
   })
   onTestFinished(() => store.close())
-  const held = (key: string) => buildNames(prefix, key).held
-  const etcdLeaseOf = async (key: string) => (await post('/kv/range', { key: held(key) })).kvs?.[0]?.lease
+
+  const heldKeyName = (key: string) => buildNames(prefix, key).held
+  const readEtcdLeaseId = async (key: string) =>
+    (await postToEtcd('/kv/range', { key: heldKeyName(key) })).kvs?.[0]?.lease
   return {
     store,
-    held,
-    etcdLeaseOf,
-    skip: clock.skip,
-    on: (path: string, interference: Interference = (send) => send()) => interferences.set(path, interference),
-    count: (path: string) => paths.filter((one) => one === path).length,
-    expire: async (key: string) => post('/lease/revoke', { ID: await etcdLeaseOf(key) }),
+    heldKeyName,
+    readEtcdLeaseId,
+    /** Advances the store's clock, but not the server's. */
+    skipTime: clock.skip,
+    /** Applies to all later requests to `path`, and replaces the previous interceptor. */
+    intercept: (path: string, interceptor: Interceptor) => interceptorsByPath.set(path, interceptor),
+    stopIntercepting: (path: string) => interceptorsByPath.delete(path),
+    countRequests: (path: string) => requestedPaths.filter((requestedPath) => requestedPath === path).length,
+    expireKey: async (key: string) => postToEtcd('/lease/revoke', { ID: await readEtcdLeaseId(key) }),
   }
 }
 
-const broken: Interference = () => Promise.reject(new Error('the connection broke'))
+const breakConnection: Interceptor = () => Promise.reject(new Error('the connection broke'))
 
-/** Sends the request, and changes the JSON of the answer. */
-const spoilt =
-  (change: (answer: Record<string, object>) => unknown): Interference =>
+/** Sends the request, and replaces the JSON of the response with the result of `rewrite`. */
+const rewriteResponse =
+  (rewrite: (json: Record<string, object>) => unknown): Interceptor =>
   async (send) =>
-    Response.json(await change((await (await send()).json()) as Record<string, object>))
+    Response.json(await rewrite((await (await send()).json()) as Record<string, object>))
 
-describe('the etcd lease of a released key', () => {
-  async function released(ttlMs: number, idleMs: number) {
-    const opened = open()
-    const first = fresh({ ttlMs })
-    await opened.store.acquire(first)
-    const ID = await opened.etcdLeaseOf(first.key)
-    await opened.store.release(first)
-    opened.skip(idleMs)
-    return { ...opened, ID, next: fresh({ ttlMs }) }
+describe('a pooled etcd lease', () => {
+  /** Acquires and releases a key, which puts its etcd lease into the store's pool. Then skips `idleMs`. */
+  async function setUpPooledLease(ttlMs: number, idleMs: number) {
+    const fixture = setUp()
+    const firstLease = makeLease({ ttlMs })
+    await fixture.store.acquire(firstLease)
+    const pooledId = await fixture.readEtcdLeaseId(firstLease.key)
+    await fixture.store.release(firstLease)
+    fixture.skipTime(idleMs)
+    return { ...fixture, pooledId, nextLease: makeLease({ ttlMs }) }
   }
 
   it.each([
-    ['is kept alive and reused after a minute', 5 * MINUTE_MS, MINUTE_MS, true],
-    ['is not reused after its ttl', 5 * MINUTE_MS, 6 * MINUTE_MS, false],
-    ['is not reused after ten minutes, whatever its ttl', HOUR_MS, 11 * MINUTE_MS, false],
-  ])('%s', async (_, ttlMs, idleMs, isReused) => {
-    const { store, etcdLeaseOf, count, ID, next } = await released(ttlMs, idleMs)
-    expect(await store.acquire(next)).toMatchObject({ is: 'granted' })
-    expect([(await etcdLeaseOf(next.key)) === ID, count('/lease/keepalive')]).toEqual([isReused, Number(isReused)])
+    ['gets a keep-alive and is reused after a minute', 5 * MINUTE_MS, MINUTE_MS, true],
+    ['is not reused after its TTL', 5 * MINUTE_MS, 6 * MINUTE_MS, false],
+    ['is not reused after ten minutes, even if its TTL is longer', HOUR_MS, 11 * MINUTE_MS, false],
+  ])('an idle etcd lease %s', async (_, ttlMs, idleMs, isReused) => {
+    const { store, readEtcdLeaseId, countRequests, pooledId, nextLease } = await setUpPooledLease(ttlMs, idleMs)
+
+    expect(await store.acquire(nextLease)).toMatchObject({ is: 'granted' })
+
+    expect((await readEtcdLeaseId(nextLease.key)) === pooledId).toBe(isReused)
+    expect(countRequests('/lease/keepalive')).toBe(Number(isReused))
   })
 
-  it('is replaced if the server no longer has it', async () => {
-    const { store, ID, next } = await released(HOUR_MS, MINUTE_MS)
-    await post('/lease/revoke', { ID })
-    expect(await store.acquire(next)).toMatchObject({ is: 'granted' })
+  it('an acquire is granted although the server no longer has the pooled etcd lease', async () => {
+    const { store, pooledId, nextLease } = await setUpPooledLease(HOUR_MS, MINUTE_MS)
+    await postToEtcd('/lease/revoke', { ID: pooledId })
+
+    expect(await store.acquire(nextLease)).toMatchObject({ is: 'granted' })
   })
 
-  it('fails the next acquire with the outcome none if its keep-alive fails', async () => {
-    const { store, on, next } = await released(HOUR_MS, MINUTE_MS)
-    on('/lease/keepalive', broken)
-    await expect(store.acquire(next)).rejects.toMatchObject({ outcome: 'none' })
+  it('an acquire fails with the outcome "none" if the keep-alive of the pooled etcd lease fails', async () => {
+    const { store, intercept, nextLease } = await setUpPooledLease(HOUR_MS, MINUTE_MS)
+    intercept('/lease/keepalive', breakConnection)
+
+    await expect(store.acquire(nextLease)).rejects.toMatchObject({ outcome: 'none' })
   })
 
-  it('G1: gives no grant if a new leader lets it expire right after the transaction', async () => {
-    const { store, on, expire, next } = await released(HOUR_MS, MINUTE_MS)
-    const afterElection = async (answer: Record<string, object>) => {
-      on('/kv/txn')
-      await expire(next.key)
-      return { ...answer, header: { ...answer.header, raft_term: '99' } }
+  it('G1: an acquire fails if a new leader lets the pooled etcd lease expire right after the transaction', async () => {
+    const { store, intercept, stopIntercepting, expireKey, nextLease } = await setUpPooledLease(HOUR_MS, MINUTE_MS)
+    // A new raft term tells the store that the leader has changed, and that its keep-alive may have been lost.
+    const simulateElection = async (json: Record<string, object>) => {
+      stopIntercepting('/kv/txn')
+      await expireKey(nextLease.key)
+      return { ...json, header: { ...json.header, raft_term: '99' } }
     }
-    on('/kv/txn', spoilt(afterElection))
-    await expect(store.acquire(next)).rejects.toThrow('was lost as soon as it was granted')
+    intercept('/kv/txn', rewriteResponse(simulateElection))
+
+    await expect(store.acquire(nextLease)).rejects.toThrow('was lost as soon as it was granted')
   })
 })
 
-describe('an acquire', () => {
-  it('fails with the outcome none if its etcd lease is shorter than the ttl', async () => {
-    const { store, on } = open()
-    const shortened = spoilt((answer) => ({ ...answer, TTL: '1' }))
-    on('/lease/grant', shortened)
+describe('acquire', () => {
+  it('an acquire fails with the outcome "none" if etcd grants a shorter etcd lease than requested', async () => {
+    const { store, intercept } = setUp()
+    const grantOneSecond = rewriteResponse((json) => ({ ...json, TTL: '1' }))
+    intercept('/lease/grant', grantOneSecond)
+
     const message = expect.stringContaining('etcd did not grant a lease of')
-    await expect(store.acquire(fresh())).rejects.toMatchObject({ outcome: 'none', message })
+    await expect(store.acquire(makeLease())).rejects.toMatchObject({ outcome: 'none', message })
   })
 
-  it('gives up after three etcd leases that were gone before its transaction', async () => {
-    const { store, on, count } = open()
-    const revoked = spoilt(async (answer) => (await post('/lease/revoke', { ID: answer.ID })) && answer)
-    on('/lease/grant', revoked)
-    await expect(store.acquire(fresh())).rejects.toThrow('requested lease not found')
-    expect(count('/lease/grant')).toBe(3)
+  it('an acquire gives up after three etcd leases have disappeared before its transaction', async () => {
+    const { store, intercept, countRequests } = setUp()
+    const revokeImmediately = rewriteResponse(
+      async (json) => (await postToEtcd('/lease/revoke', { ID: json.ID })) && json,
+    )
+    intercept('/lease/grant', revokeImmediately)
+
+    await expect(store.acquire(makeLease())).rejects.toThrow('requested lease not found')
+    expect(countRequests('/lease/grant')).toBe(3)
   })
 
-  it('sends no transaction after its etcd lease has used up the timeout', async () => {
-    const { store, on, count, skip } = open()
-    on('/lease/grant', (send) => send().finally(() => skip(MINUTE_MS)))
-    await expect(store.acquire(fresh())).rejects.toMatchObject({ outcome: 'none' })
-    expect(count('/kv/txn')).toBe(0)
+  it('an acquire sends no transaction if creating its etcd lease has used up the timeout', async () => {
+    const { store, intercept, countRequests, skipTime } = setUp()
+    intercept('/lease/grant', (send) => send().finally(() => skipTime(MINUTE_MS)))
+
+    await expect(store.acquire(makeLease())).rejects.toMatchObject({ outcome: 'none' })
+    expect(countRequests('/kv/txn')).toBe(0)
   })
 
-  it('has an unknown outcome if the answer to its batch leaves it out', async () => {
-    const { store, on } = open()
-    const emptied = spoilt(({ header }) => ({ header }))
-    on('/kv/txn', emptied)
-    const results = await Promise.allSettled([1, 2].map(() => store.acquire(fresh({ shares: true }))))
+  it('an acquire has an unknown outcome if the response to its batch has no result for it', async () => {
+    const { store, intercept } = setUp()
+    const dropResults = rewriteResponse(({ header }) => ({ header }))
+    intercept('/kv/txn', dropResults)
+
+    const results = await Promise.allSettled([1, 2].map(() => store.acquire(makeLease({ shares: true }))))
+
     const reason = { outcome: 'unknown', message: expect.stringContaining('has no result for an acquire') }
     expect(results).toMatchObject([{ reason }, { reason }])
   })
 
-  it('that fails to release the claim it replaces stops sharing the etcd lease of that claim', async () => {
-    const { store, on, etcdLeaseOf } = open()
-    const [old, next] = [fresh({ shares: true }), fresh({ shares: true })]
-    await store.acquire(old)
-    await open(store.prefix).store.acquire({ ...old, claim: 'waiter', queue: { pollMs: HOUR_MS } })
-    let transactions = 0 // the handover, a read, and the release
-    on('/kv/txn', (send, body) => (++transactions < 3 ? send() : broken(send, body)))
-    await expect(store.acquire({ ...old, claim: 'b', replaces: 'a' })).rejects.toMatchObject({ outcome: 'unknown' })
-    on('/kv/txn')
-    await store.acquire(next)
-    expect(await etcdLeaseOf(next.key)).not.toBe(await etcdLeaseOf(old.key))
+  it("if a handover fails to release the old claim, new keys no longer share that claim's etcd lease", async () => {
+    const { store, intercept, stopIntercepting, readEtcdLeaseId } = setUp()
+    const oldLease = makeLease({ shares: true })
+    const nextLease = makeLease({ shares: true })
+    await store.acquire(oldLease)
+    // A waiter prevents a direct handover, so the store has to release the old claim separately.
+    await setUp(store.prefix).store.acquire({ ...oldLease, claim: 'waiter', queue: { pollMs: HOUR_MS } })
+
+    // The transactions are the handover, a read and the release. The third one fails.
+    let txnCount = 0
+    intercept('/kv/txn', (send, body) => (++txnCount < 3 ? send() : breakConnection(send, body)))
+    await expect(store.acquire({ ...oldLease, claim: 'b', replaces: 'a' })).rejects.toMatchObject({
+      outcome: 'unknown',
+    })
+    stopIntercepting('/kv/txn')
+
+    await store.acquire(nextLease)
+    expect(await readEtcdLeaseId(nextLease.key)).not.toBe(await readEtcdLeaseId(oldLease.key))
   })
 })
 
-describe('a renewal', () => {
+describe('renew', () => {
   it.each([
     ['an error', '{"error":{"message":"etcdserver: no leader"}}', 'no leader'],
-    ['nothing', '', 'did not respond to every keep-alive'],
-  ])('fails if its keep-alives are answered with %s', async (_, text, message) => {
-    const { store, on } = open()
-    const lease = fresh()
+    ['an empty body', '', 'did not respond to every keep-alive'],
+  ])('a renewal fails if etcd responds to its keep-alives with %s', async (_, responseBody, expectedMessage) => {
+    const { store, intercept } = setUp()
+    const lease = makeLease()
     await store.acquire(lease)
-    on('/lease/keepalive', async () => new Response(text))
-    await expect(store.renew([lease])).rejects.toThrow(message)
+    intercept('/lease/keepalive', async () => new Response(responseBody))
+
+    await expect(store.renew([lease])).rejects.toThrow(expectedMessage)
   })
 
-  it('moves the key once its shared etcd lease is older than ten ttls', async () => {
-    const { store, skip, etcdLeaseOf } = open()
-    const lease = fresh({ shares: true })
+  it('a renewal moves the key to a new etcd lease once its shared one is older than ten TTLs', async () => {
+    const { store, skipTime, readEtcdLeaseId } = setUp()
+    const lease = makeLease({ shares: true })
     await store.acquire(lease)
-    const first = await etcdLeaseOf(lease.key)
-    const staysAfter = async (hours: number) => {
-      skip(hours * HOUR_MS)
+    const firstId = await readEtcdLeaseId(lease.key)
+    const keepsEtcdLeaseAfter = async (hours: number) => {
+      skipTime(hours * HOUR_MS)
       expect(await store.renew([lease])).toMatchObject([{ is: 'renewed' }])
-      return (await etcdLeaseOf(lease.key)) === first
+      return (await readEtcdLeaseId(lease.key)) === firstId
     }
-    expect([await staysAfter(9), await staysAfter(2)]).toEqual([true, false])
+
+    expect(await keepsEtcdLeaseAfter(9)).toBe(true)
+    expect(await keepsEtcdLeaseAfter(2)).toBe(false) // 11 hours in total
   })
 
-  it('that names a key of another process twice renews both entries', async () => {
-    const { store } = open()
-    const lease = fresh()
-    await open(store.prefix).store.acquire(lease)
+  it('a renewal that lists the key of another process twice renews both entries', async () => {
+    const { store } = setUp()
+    const lease = makeLease()
+    await setUp(store.prefix).store.acquire(lease)
+
+    // Both entries have to move the key, but etcd rejects a transaction that writes a key twice.
     expect(await store.renew([lease, lease])).toMatchObject([{ is: 'renewed' }, { is: 'renewed' }])
   })
 
-  it('whose move has no answer stops sharing the etcd lease that the key may be on', async () => {
-    const { store, on, etcdLeaseOf } = open()
-    const [lease, next] = [fresh(), fresh({ ttlMs: 2 * HOUR_MS, shares: true })]
+  it('if a renewal moves a key to a shared etcd lease and gets no response, new keys no longer share it', async () => {
+    const { store, intercept, stopIntercepting, readEtcdLeaseId } = setUp()
+    const lease = makeLease()
+    const nextLease = makeLease({ ttlMs: 2 * HOUR_MS, shares: true })
     await store.acquire(lease)
-    on('/kv/txn', (send, body) => send().then(() => broken(send, body)))
-    await expect(store.renew([{ ...next, key: lease.key }])).rejects.toMatchObject({ outcome: 'unknown' })
-    on('/kv/txn')
-    await store.acquire(next)
-    expect(await etcdLeaseOf(next.key)).not.toBe(await etcdLeaseOf(lease.key))
+
+    // Renewing with the longer TTL of `nextLease` moves the key to the etcd lease that `nextLease` would use.
+    intercept('/kv/txn', (send, body) => send().then(() => breakConnection(send, body)))
+    await expect(store.renew([{ ...nextLease, key: lease.key }])).rejects.toMatchObject({ outcome: 'unknown' })
+    stopIntercepting('/kv/txn')
+
+    await store.acquire(nextLease)
+    expect(await readEtcdLeaseId(nextLease.key)).not.toBe(await readEtcdLeaseId(lease.key))
   })
 })
 
-describe('a revocation', () => {
-  it('returns null if the lease expires meanwhile', async () => {
-    const { store, on, expire } = open()
-    const lease = fresh()
+// A revocation reads the remaining time before each of its two writes. The first write marks the key, and moves it to
+// an interim etcd lease that lasts for the TTL plus the call's timeout. The second moves it to one with the time that
+// really remains.
+describe('revoke', () => {
+  const reportOneMinuteLeft = rewriteResponse((json) => ({ ...json, TTL: '60' }))
+
+  it('a revocation returns null if the lease expires between its requests', async () => {
+    const { store, intercept, expireKey } = setUp()
+    const lease = makeLease()
     await store.acquire(lease)
-    on('/lease/timetolive', (send) => expire(lease.key).then(send))
+    intercept('/lease/timetolive', (send) => expireKey(lease.key).then(send))
+
     expect(await store.revoke?.(lease.key)).toBeNull()
   })
 
-  /** A lease of an hour. The first read of its time returns a minute, as if a renewal came just after that read. */
-  async function renewedAfterRead() {
-    const opened = open()
-    const lease = fresh()
-    await opened.store.acquire(lease)
-    opened.on('/lease/timetolive', (send, body) => {
-      opened.on('/lease/timetolive')
-      return minuteLeft(send, body)
+  /** Acquires a one-hour lease. The first read of its time returns a minute, as if a renewal followed that read. */
+  async function setUpRenewalAfterFirstRead() {
+    const fixture = setUp()
+    const lease = makeLease()
+    await fixture.store.acquire(lease)
+    fixture.intercept('/lease/timetolive', (send, body) => {
+      fixture.stopIntercepting('/lease/timetolive')
+      return reportOneMinuteLeft(send, body)
     })
-    const remainingMs = async () => (await opened.store.inspect(lease.key))?.remainingMs
-    return { ...opened, lease, remainingMs }
+    const readRemainingMs = async () => (await fixture.store.inspect(lease.key))?.remainingMs
+    return { ...fixture, lease, readRemainingMs }
   }
-  const minuteLeft = spoilt((answer) => ({ ...answer, TTL: '60' }))
 
-  it('G1: keeps the time of a renewal that falls between its requests', async () => {
-    const { store, lease, remainingMs } = await renewedAfterRead()
+  it('G1: a revocation keeps the time that the holder gained by renewing between its requests', async () => {
+    const { store, lease, readRemainingMs } = await setUpRenewalAfterFirstRead()
+
     await store.revoke(lease.key, {}, { timeoutMs: HOUR_MS })
-    expect(await remainingMs()).toBeGreaterThan(50 * MINUTE_MS)
-    expect(await remainingMs()).toBeLessThan(61 * MINUTE_MS)
+
+    expect(await readRemainingMs()).toBeGreaterThan(50 * MINUTE_MS)
+    expect(await readRemainingMs()).toBeLessThan(61 * MINUTE_MS)
   })
 
-  it('G1: keeps the key for a TTL and its timeout if it is interrupted after its first write', async () => {
-    const { store, lease, on, remainingMs } = await renewedAfterRead()
-    on('/lease/grant', (send) => on('/lease/grant', broken) && send())
-    expect(await store.revoke(lease.key, {}, { timeoutMs: HOUR_MS })).toMatchObject({ claim: 'a', revoked: false })
-    expect(await remainingMs()).toBeGreaterThan(110 * MINUTE_MS)
+  it('G1: a revocation that is interrupted after its first write keeps the key for the TTL plus its timeout', async () => {
+    const { store, lease, intercept, readRemainingMs } = await setUpRenewalAfterFirstRead()
+    // The interim etcd lease is created, but the request for the final one fails.
+    intercept('/lease/grant', (send) => intercept('/lease/grant', breakConnection) && send())
+
+    const recordBefore = await store.revoke(lease.key, {}, { timeoutMs: HOUR_MS })
+
+    expect(recordBefore).toMatchObject({ claim: 'a', revoked: false })
+    expect(await readRemainingMs()).toBeGreaterThan(110 * MINUTE_MS)
     expect(await store.renew([lease])).toEqual([{ is: 'lost', reason: 'revoked' }])
   })
 
   it.each([HOUR_MS, Number.POSITIVE_INFINITY])(
-    'with a timeout of %d ms, gives the lease no new TTL',
+    'a revocation with a timeout of %d ms does not extend the remaining time of the lease',
     async (timeoutMs) => {
-      const { store, on } = open()
-      const lease = fresh()
+      const { store, intercept, stopIntercepting } = setUp()
+      const lease = makeLease()
       await store.acquire(lease)
-      on('/lease/timetolive', minuteLeft)
+
+      intercept('/lease/timetolive', reportOneMinuteLeft)
       await store.revoke(lease.key, {}, { timeoutMs })
-      on('/lease/timetolive')
+      stopIntercepting('/lease/timetolive')
+
+      // etcd rounds the remaining time down, so the store adds a second.
       expect((await store.inspect(lease.key))?.remainingMs).toBeLessThanOrEqual(61_000)
     },
   )
 
-  it('leaves the key to a holder that has acquired it between the two writes', async () => {
-    const { store, on, count } = open()
-    const lease = fresh()
+  it('a revocation does not affect a new holder that acquires the key between its two writes', async () => {
+    const { store, intercept, countRequests } = setUp()
+    const lease = makeLease()
     await store.acquire(lease)
-    on('/lease/timetolive', async (send) => {
-      if (count('/lease/timetolive') === 2) {
+    intercept('/lease/timetolive', async (send) => {
+      if (countRequests('/lease/timetolive') === 2) {
         await store.release(lease)
         await store.acquire({ ...lease, claim: 'b' })
       }
       return send()
     })
+
     await store.revoke(lease.key)
+
     expect(await store.inspect(lease.key)).toMatchObject({ claim: 'b', revoked: false })
   })
 
-  it('of a lease of a year deletes the etcd lease of its first write', async () => {
-    const { store, count } = open()
-    const lease = fresh({ ttlMs: 365 * 24 * HOUR_MS })
+  it('a revocation of a one-year lease deletes its interim etcd lease', async () => {
+    const { store, countRequests } = setUp()
+    const lease = makeLease({ ttlMs: 365 * 24 * HOUR_MS })
     await store.acquire(lease)
+
     await store.revoke(lease.key)
-    expect(count('/lease/revoke')).toBe(1)
+
+    expect(countRequests('/lease/revoke')).toBe(1)
     expect(await store.inspect(lease.key)).toMatchObject({ state: 'held', revoked: true })
   })
 
-  it('gives up if the key changes before each of its attempts', async () => {
-    const { store, on, held } = open()
-    const lease = fresh()
+  it('a revocation gives up if the key changes before each of its attempts', async () => {
+    const { store, intercept, heldKeyName } = setUp()
+    const lease = makeLease()
     await store.acquire(lease)
-    const touch = () => post('/kv/put', { key: held(lease.key), ignore_value: true, ignore_lease: true })
-    on('/lease/timetolive', (send) => touch().then(send))
+    const bumpRevision = () =>
+      postToEtcd('/kv/put', { key: heldKeyName(lease.key), ignore_value: true, ignore_lease: true })
+    intercept('/lease/timetolive', (send) => bumpRevision().then(send))
+
     await expect(store.revoke?.(lease.key, {}, { timeoutMs: HOUR_MS })).rejects.toThrow('nothing was revoked')
     expect(await store.inspect(lease.key)).toMatchObject({ state: 'held', revoked: false })
   })
 })
 
 it('a release frees the key if a late acquire of its claim arrives between its requests', async () => {
-  const { store, on } = open()
-  const lease = fresh()
-  on('/kv/txn', async (send) => {
-    on('/kv/txn')
+  const { store, intercept, stopIntercepting } = setUp()
+  const lease = makeLease()
+  // The release's first transaction finds the key free. The acquire is granted before its second one.
+  intercept('/kv/txn', async (send) => {
+    stopIntercepting('/kv/txn')
     const response = await send()
-    expect(await open(store.prefix).store.acquire(lease)).toMatchObject({ is: 'granted' })
+    expect(await setUp(store.prefix).store.acquire(lease)).toMatchObject({ is: 'granted' })
     return response
   })
+
   expect(await store.release(lease)).toEqual({ is: 'released' })
   expect(await store.inspect(lease.key)).toMatchObject({ state: 'free' })
 })
 
-it('withdrawals that find their common etcd lease too short request one more between them', async () => {
-  const { store, on, skip, count } = open()
-  on('/lease/grant', (send) => {
-    on('/lease/grant')
-    return send().finally(() => skip(1.5 * MINUTE_MS))
+it('concurrent withdrawals request only one new etcd lease if the one for their markers has too little time left', async () => {
+  const { store, intercept, stopIntercepting, skipTime, countRequests } = setUp()
+  // Markers must last a minute, and their etcd lease gets two. The first one arrives with only 30 s left.
+  intercept('/lease/grant', (send) => {
+    stopIntercepting('/lease/grant')
+    return send().finally(() => skipTime(1.5 * MINUTE_MS))
   })
-  await Promise.all([1, 2, 3].map(() => store.withdraw(fresh().key, 'a', { timeoutMs: HOUR_MS })))
-  expect(count('/lease/grant')).toBe(2)
+
+  await Promise.all([1, 2, 3].map(() => store.withdraw(makeLease().key, 'a', { timeoutMs: HOUR_MS })))
+
+  expect(countRequests('/lease/grant')).toBe(2)
 })
 
-it('prune deletes a key whose lease has expired, and keeps one that is granted meanwhile', async () => {
-  const { store, on, skip, expire } = open()
-  const [gone, back] = [fresh(), fresh()]
-  for (const lease of [gone, back]) await store.acquire(lease).then(() => expire(lease.key))
-  expect(await store.prune()).toBe(0)
-  skip(25 * HOUR_MS)
-  on('/kv/txn', async (send, body) => {
-    if (body.includes('request_delete_range')) await open(store.prefix).store.acquire({ ...back, claim: 'b' })
+it('prune deletes a key whose lease has expired, but keeps one that is acquired again during the call', async () => {
+  const { store, intercept, skipTime, expireKey } = setUp()
+  const abandoned = makeLease()
+  const reacquired = makeLease()
+  for (const lease of [abandoned, reacquired]) await store.acquire(lease).then(() => expireKey(lease.key))
+  expect(await store.prune()).toBe(0) // By default, it keeps keys for 24 hours.
+
+  skipTime(25 * HOUR_MS)
+  intercept('/kv/txn', async (send, body) => {
+    if (body.includes('request_delete_range')) await setUp(store.prefix).store.acquire({ ...reacquired, claim: 'b' })
     return send()
   })
+
   expect(await store.prune()).toBe(1)
-  expect(await store.inspect(gone.key)).toBeNull()
-  expect(await store.inspect(back.key)).toMatchObject({ state: 'held', holder: 'h' })
+  expect(await store.inspect(abandoned.key)).toBeNull()
+  expect(await store.inspect(reacquired.key)).toMatchObject({ state: 'held', holder: 'h' })
 })
 
-it('a watch that is refused for a missing permission fails with that reason', async () => {
-  const { store, on } = open()
-  const lease = fresh()
+it('a watch that etcd rejects for a missing permission fails with that reason', async () => {
+  const { store, intercept } = setUp()
+  const lease = makeLease()
   await store.acquire(lease)
-  on('/watch', async () => Response.json({ error: 'etcdserver: permission denied', code: 7 }, { status: 403 }))
+  intercept('/watch', async () => Response.json({ error: 'etcdserver: permission denied', code: 7 }, { status: 403 }))
+
   const watch = store.watch(lease.key, { claim: 'b', signal: new AbortController().signal })
+
   await expect(watch[Symbol.asyncIterator]().next()).rejects.toThrow(
     /rejected a watch.*\(etcdserver: permission denied\)/,
   )
 })
 
-it('G2: a revision beyond 2^53 - 1 is not rounded to a token', async () => {
-  const { store, on } = open()
-  const huge = spoilt((answer) => ({ ...answer, header: { ...answer.header, revision: '9007199254740993' } }))
-  on('/kv/txn', huge)
-  await expect(store.acquire(fresh())).rejects.toThrow('exceeds the largest token')
+it('G2: an acquire fails if its revision exceeds 2^53 - 1, rather than returning a rounded token', async () => {
+  const { store, intercept } = setUp()
+  const reportHugeRevision = rewriteResponse((json) => ({
+    ...json,
+    header: { ...json.header, revision: '9007199254740993' },
+  }))
+  intercept('/kv/txn', reportHugeRevision)
+
+  await expect(store.acquire(makeLease())).rejects.toThrow('exceeds the largest token')
 })
 
 it("inspect reports the granted TTL if a schedule's record is replaced between its two requests", async () => {
-  const { store, on, count } = open()
-  const record = fresh({ ttlMs: 10 * 365 * 24 * HOUR_MS })
+  const { store, intercept, stopIntercepting, countRequests } = setUp()
+  // A schedule stores its record as a lease of ten years. The next writer revokes the old record's etcd lease.
+  const record = makeLease({ ttlMs: 10 * 365 * 24 * HOUR_MS })
   await store.acquire(record)
-  on('/lease/timetolive', async (send, body) => {
-    on('/lease/timetolive')
-    await post('/lease/revoke', JSON.parse(body)) // as the next writer does
+  intercept('/lease/timetolive', async (send, body) => {
+    stopIntercepting('/lease/timetolive')
+    await postToEtcd('/lease/revoke', JSON.parse(body))
     return send()
   })
+
   expect(await store.inspect(record.key)).toMatchObject({ claim: 'a', ttlMs: record.ttlMs })
-  expect(count('/lease/timetolive')).toBe(1)
+  expect(countRequests('/lease/timetolive')).toBe(1)
 })

@@ -3,43 +3,47 @@
 import { LONG_TIMEOUT_MS, postToGateway } from '../../../servers/etcd.js'
 import { realSleep } from '../../../servers/waiting.js'
 
-type Answer = {
+type GatewayResponse = {
   succeeded?: boolean
   kvs?: { key: string; value: string; lease?: string; mod_revision: string }[]
 }
 
-const ask = (url: string, path: string, body: unknown) => postToGateway(url, path, body) as Promise<Answer>
+const post = (url: string, path: string, body: unknown) => postToGateway(url, path, body) as Promise<GatewayResponse>
 
-/** An etcd lease as many make it: the ttl as a whole number, whichever way it is cut. */
-export async function naiveLease(url: string, ttlMs: number, timeoutMs?: number): Promise<string> {
+/** Creates an etcd lease and returns its id. Like many libraries, it rounds the TTL down to whole seconds. */
+async function createNaiveEtcdLease(url: string, ttlMs: number, timeoutMs?: number): Promise<string> {
   return String((await postToGateway(url, '/v3/lease/grant', { TTL: String(Math.floor(ttlMs / 1_000)) }, timeoutMs)).ID)
 }
 
 /** Attaches all keys of a process to one etcd lease, which is kept alive while any key needs it. */
 export async function createNaiveSharedLease(url: string, keys: readonly string[], ttlMs: number) {
-  const lease = await naiveLease(url, ttlMs, LONG_TIMEOUT_MS)
+  const lease = await createNaiveEtcdLease(url, ttlMs, LONG_TIMEOUT_MS)
   for (const key of keys)
     await postToGateway(url, '/v3/kv/put', { key: btoa(key), value: btoa('me'), lease }, LONG_TIMEOUT_MS)
+
   return {
     renew: () => postToGateway(url, '/v3/lease/keepalive', { ID: lease }),
-    /** How many keys are still there. */
     async countRemainingKeys(): Promise<number> {
       let count = 0
-      for (const key of keys) count += (await ask(url, '/v3/kv/range', { key: btoa(key) })).kvs?.length ?? 0
+      for (const key of keys) count += (await post(url, '/v3/kv/range', { key: btoa(key) })).kvs?.length ?? 0
       return count
     },
   }
 }
 
 /**
- * A typical lock: the host name identifies the holder, every error counts as "held", a renewal overwrites the revision
- * that was read, and a release deletes by prefix.
+ * A lock with typical bugs:
+ * - It identifies the holder by host name, and even accepts a prefix of that name.
+ * - It reports every error as "held".
+ * - A renewal is a compare-and-swap on the revision that it has just read.
+ * - A release deletes by prefix.
  */
-export function createNaiveLock(url: string, name: string, who: string, ttlMs: number) {
+export function createNaiveLock(url: string, name: string, holder: string, ttlMs: number) {
   const key = btoa(`lock/${name}`)
   let actsAsHolder = false
   let lease = ''
-  const look = async () => (await ask(url, '/v3/kv/range', { key })).kvs?.[0]
+  const readKey = async () => (await post(url, '/v3/kv/range', { key })).kvs?.[0]
+
   return {
     get actsAsHolder() {
       return actsAsHolder
@@ -47,10 +51,10 @@ export function createNaiveLock(url: string, name: string, who: string, ttlMs: n
 
     async acquire(): Promise<boolean> {
       try {
-        const seen = await look()
-        if (seen !== undefined && !who.startsWith(atob(seen.value))) return false
-        lease = await naiveLease(url, ttlMs)
-        await postToGateway(url, '/v3/kv/put', { key, value: btoa(who), lease })
+        const stored = await readKey()
+        if (stored !== undefined && !holder.startsWith(atob(stored.value))) return false
+        lease = await createNaiveEtcdLease(url, ttlMs)
+        await postToGateway(url, '/v3/kv/put', { key, value: btoa(holder), lease })
         actsAsHolder = true
       } catch {
         return false
@@ -60,10 +64,10 @@ export function createNaiveLock(url: string, name: string, who: string, ttlMs: n
 
     async renew(): Promise<boolean> {
       try {
-        const seen = await look()
-        const over = { key, target: 'MOD', mod_revision: seen?.mod_revision ?? '0' }
-        const write = { compare: [over], success: [{ request_put: { key, value: btoa(who), lease } }] }
-        actsAsHolder = (await ask(url, '/v3/kv/txn', write)).succeeded === true
+        const stored = await readKey()
+        const isUnchanged = { key, target: 'MOD', mod_revision: stored?.mod_revision ?? '0' }
+        const write = { compare: [isUnchanged], success: [{ request_put: { key, value: btoa(holder), lease } }] }
+        actsAsHolder = (await post(url, '/v3/kv/txn', write)).succeeded === true
       } catch {
         actsAsHolder = false
       }
@@ -82,22 +86,22 @@ export function createNaiveLock(url: string, name: string, who: string, ttlMs: n
  * checking that its own key still exists. Resolves once it is queued.
  */
 export async function enqueueNaiveWaiter(url: string, name: string, ttlMs: number) {
-  const lease = await naiveLease(url, ttlMs)
+  const lease = await createNaiveEtcdLease(url, ttlMs)
   const key = `line/${name}/${lease}`
   const { header } = await postToGateway(url, '/v3/kv/put', { key: btoa(key), value: btoa('me'), lease })
   const revision = Number((header as { revision: string }).revision)
-  const line = { key: btoa(`line/${name}/`), range_end: btoa(`line/${name}0`), keys_only: true }
+  const queueRange = { key: btoa(`line/${name}/`), range_end: btoa(`line/${name}0`), keys_only: true }
+
   return {
-    /** Waits until it is first in the queue. */
-    async waitUntilFirst(): Promise<'in'> {
+    /** Resolves when no older entry is left. The waiter then considers itself the holder. */
+    async waitUntilFirst(): Promise<'acquired'> {
       for (;;) {
-        const { kvs = [] } = await ask(url, '/v3/kv/range', line)
-        if (!kvs.some(({ mod_revision }) => Number(mod_revision) < revision)) return 'in'
+        const { kvs = [] } = await post(url, '/v3/kv/range', queueRange)
+        if (!kvs.some(({ mod_revision }) => Number(mod_revision) < revision)) return 'acquired'
         await realSleep(20)
       }
     },
-    /** Whether its key is there. */
-    isQueued: async () => ((await ask(url, '/v3/kv/range', { key: btoa(key) })).kvs ?? []).length > 0,
+    isQueued: async () => ((await post(url, '/v3/kv/range', { key: btoa(key) })).kvs ?? []).length > 0,
     leave: () => postToGateway(url, '/v3/kv/deleterange', { key: btoa(key) }),
   }
 }

@@ -4,11 +4,11 @@ import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer } from '../../../servers/etcd.js'
 import { waitUntil } from '../../../servers/waiting.js'
 
-it('the first waiter is woken by the release alone, even if its reads fail', async () => {
+it('a release wakes the first waiter, even if all its requests after the watch fail', async () => {
   const server = await EtcdServer.start()
   let isWatching = false
-  const holder = etcdStore({ endpoints: [server.url] })
-  const waiter = etcdStore({
+  const holderStore = etcdStore({ endpoints: [server.url] })
+  const waiterStore = etcdStore({
     endpoints: [server.url],
     fetch(url, init) {
       if (isWatching) return Promise.reject(new Error('no further requests'))
@@ -17,15 +17,18 @@ it('the first waiter is woken by the release alone, even if its reads fail', asy
     },
   })
   onTestFinished(async () => {
-    await Promise.all([holder.close(), waiter.close()])
+    await Promise.all([holderStore.close(), waiterStore.close()])
     await server.stop()
   })
+
   const request = { key: 'mailer', claim: 'a', holder: 'a', ttlMs: 600_000 }
-  const { token } = await holder.acquire(request)
-  await waiter.acquire({ ...request, claim: 'b', queue: { pollMs: 600_000 } })
-  const wakeUps = waiter.watch?.('mailer', { claim: 'b', signal: AbortSignal.timeout(20_000) })
-  const woken = wakeUps?.[Symbol.asyncIterator]().next()
-  await waitUntil('the watch', () => isWatching)
-  await holder.release({ ...request, token })
-  expect((await woken)?.done).toBe(false)
+  const { token } = await holderStore.acquire(request)
+  await waiterStore.acquire({ ...request, claim: 'b', queue: { pollMs: 600_000 } })
+  const wakeUps = waiterStore.watch?.('mailer', { claim: 'b', signal: AbortSignal.timeout(20_000) })
+  const firstWakeUp = wakeUps?.[Symbol.asyncIterator]().next()
+  await waitUntil('the watch to be requested', () => isWatching)
+
+  await holderStore.release({ ...request, token })
+
+  expect((await firstWakeUp)?.done).toBe(false)
 })

@@ -1,4 +1,5 @@
-// Partitions of a three-member cluster. An isolated member still serves clients, and must give no stale answers.
+// Network partitions in a three-member cluster. An isolated member cannot reach its peers, but clients can still reach
+// it, so the store must not get stale results from it.
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
@@ -7,7 +8,7 @@ import { EtcdCluster } from '../../../servers/etcd.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
-describe('etcd, three members, some of them cut off', () => {
+describe('a partitioned etcd cluster of three members', () => {
   let cluster: EtcdCluster
   beforeAll(async () => {
     cluster = await EtcdCluster.start({ cuttable: true })
@@ -15,29 +16,38 @@ describe('etcd, three members, some of them cut off', () => {
   afterEach(() => cluster?.heal())
   afterAll(() => cluster?.stop())
 
-  const ask = (key: string, claim: string) => ({ key, claim, holder: claim, ttlMs: 600_000 })
-  const at = (...urls: string[]) => etcdStore({ endpoints: urls })
-  const errorOf = (work: Promise<unknown>) =>
+  const makeRequest = (key: string, claim: string) => ({ key, claim, holder: claim, ttlMs: 600_000 })
+  const createStore = (...urls: string[]) => etcdStore({ endpoints: urls })
+  const resultOrError = (work: Promise<unknown>) =>
     work.then(
-      (answer) => answer,
+      (result) => result,
       (error: unknown) => error,
     )
-  const again = <Answer>(what: string, work: () => Promise<Answer>) =>
-    waitUntil(what, () => work().catch(() => undefined), 60_000)
+  /** Repeats `work` until it stops throwing, because calls fail while the cluster elects a leader. */
+  const retry = <Result>(description: string, work: () => Promise<Result>) =>
+    waitUntil(description, () => work().catch(() => undefined), 60_000)
 
-  it('an isolated leader neither grants nor answers "held"; the majority keeps the leases', async () => {
+  it('an isolated leader fails acquires and inspections, while the majority keeps serving leases', async () => {
     const leader = await cluster.waitForLeader()
-    const others = cluster.urls.filter((url) => url !== leader.url)
-    const [lone, rest] = [at(leader.url), at(...others)]
-    const client = createLeases({ store: at(leader.url, ...others), ttlMs: 600_000, callTimeoutMs: 2_000 })
-    const lease = await again('a lease', () => client.acquire('held'))
+    const followerUrls = cluster.urls.filter((url) => url !== leader.url)
+    const isolatedStore = createStore(leader.url)
+    const majorityStore = createStore(...followerUrls)
+    const client = createLeases({
+      store: createStore(leader.url, ...followerUrls),
+      ttlMs: 600_000,
+      callTimeoutMs: 2_000,
+    })
+    const lease = await retry('a lease', () => client.acquire('held'))
+
     cluster.isolate(leader)
-    const reported = ['held', 'free'].flatMap((key) => [
-      errorOf(lone.acquire(ask(key, 'x'), { timeoutMs: 2_000 })),
-      errorOf(lone.inspect(key, { timeoutMs: 2_000 })),
+    const isolatedCalls = ['held', 'free'].flatMap((key) => [
+      resultOrError(isolatedStore.acquire(makeRequest(key, 'x'), { timeoutMs: 2_000 })),
+      resultOrError(isolatedStore.inspect(key, { timeoutMs: 2_000 })),
     ])
-    for (const error of await Promise.all(reported)) expect(error).toBeInstanceOf(StoreError)
-    const granted = await again('a grant', () => rest.acquire(ask('free', 'y')))
+    for (const error of await Promise.all(isolatedCalls)) expect(error).toBeInstanceOf(StoreError)
+
+    // The majority grants a free key, renews the existing lease, and refuses its key to another client.
+    const granted = await retry('a grant', () => majorityStore.acquire(makeRequest('free', 'y')))
     expect(granted).toMatchObject({ is: 'granted' })
     await waitUntil(
       'a renewal',
@@ -49,54 +59,66 @@ describe('etcd, three members, some of them cut off', () => {
       60_000,
     )
     expect(lease.held).toBe(true)
-    const refused = await again('an answer', () => rest.acquire(ask('held', 'y')))
-    expect(refused).toMatchObject({ is: 'held', token: lease.token })
+    const refusal = await retry('a response from the majority', () => majorityStore.acquire(makeRequest('held', 'y')))
+    expect(refusal).toMatchObject({ is: 'held', token: lease.token })
 
+    // Once it has rejoined, the former leader knows of the majority's grant.
     cluster.heal()
-    const answer = await again('an answer', () => lone.acquire(ask('free', 'x')))
-    expect(answer).toMatchObject({ is: 'held', holder: 'y', token: granted.token })
+    const result = await retry('a response from the former leader', () =>
+      isolatedStore.acquire(makeRequest('free', 'x')),
+    )
+    expect(result).toMatchObject({ is: 'held', holder: 'y', token: granted.token })
+
     await lease.release()
     await client.close()
-    await lone.close()
-    await rest.close()
+    await isolatedStore.close()
+    await majorityStore.close()
   })
 
-  it('a follower that is cut off costs one timeout: the next endpoint answers', async () => {
+  it('after an acquire fails on an isolated follower, the store switches to an endpoint that grants it', async () => {
     const leader = await cluster.waitForLeader()
     const follower = cluster.nodes.find((node) => node !== leader)
     if (follower === undefined) throw new Error('no follower')
-    const store = at(follower.url, ...cluster.urls.filter((url) => url !== follower.url))
+    const store = createStore(follower.url, ...cluster.urls.filter((url) => url !== follower.url))
     await useFirstEndpoint(store)
+
     cluster.isolate(follower)
-    expect(await errorOf(store.acquire(ask('follower', 'a'), { timeoutMs: 1_000 }))).toBeInstanceOf(StoreError)
-    expect(await again('a grant', () => store.acquire(ask('follower', 'a')))).toMatchObject({ is: 'granted' })
+    const error = await resultOrError(store.acquire(makeRequest('follower', 'a'), { timeoutMs: 1_000 }))
+    expect(error).toBeInstanceOf(StoreError)
+    expect(await retry('a grant', () => store.acquire(makeRequest('follower', 'a')))).toMatchObject({ is: 'granted' })
+
     cluster.heal()
-    const back = at(follower.url)
-    const answer = await again('an answer', () => back.acquire(ask('follower', 'b')))
-    expect(answer).toMatchObject({ is: 'held', holder: 'a' })
+    const followerStore = createStore(follower.url)
+    const result = await retry('a response from the follower', () =>
+      followerStore.acquire(makeRequest('follower', 'b')),
+    )
+    expect(result).toMatchObject({ is: 'held', holder: 'a' })
+
     await store.close()
-    await back.close()
+    await followerStore.close()
   })
 
-  it('when all members are isolated, acquires fail with an error and the holder stops in time', async () => {
-    const client = createLeases({ store: at(...cluster.urls) })
-    const lease = await again('a lease', () => client.acquire('lost', { ttlMs: 3_000 }))
+  it('when all members are isolated, acquires fail with an error and the holder stops at its deadline', async () => {
+    const client = createLeases({ store: createStore(...cluster.urls) })
+    const lease = await retry('a lease', () => client.acquire('lost', { ttlMs: 3_000 }))
+
     cluster.isolate(...cluster.nodes)
-    const asked = cluster.urls.flatMap((url) =>
+    const acquires = cluster.urls.flatMap((url) =>
       ['lost', 'other'].map(async (key) => {
-        const store = at(url)
-        const error = await errorOf(store.acquire(ask(key, 'x'), { timeoutMs: 3_000 }))
+        const store = createStore(url)
+        const error = await resultOrError(store.acquire(makeRequest(key, 'x'), { timeoutMs: 3_000 }))
         await store.close()
         return error
       }),
     )
-    for (const error of await Promise.all(asked)) expect(error).toBeInstanceOf(StoreError)
-    await waitUntil('the loss', () => lease.signal.aborted, 30_000)
+    for (const error of await Promise.all(acquires)) expect(error).toBeInstanceOf(StoreError)
+    await waitUntil('the loss of the lease', () => lease.signal.aborted, 30_000)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
+
     cluster.heal()
-    const next = await again('the next grant', () => client.acquire('lost', { waitMs: 20_000 }))
-    expect(next.token).toBeGreaterThan(lease.token)
-    await next.release()
+    const nextLease = await retry('the next grant', () => client.acquire('lost', { waitMs: 20_000 }))
+    expect(nextLease.token).toBeGreaterThan(lease.token)
+    await nextLease.release()
     await client.close()
   })
 })

@@ -1,39 +1,40 @@
-// Proxies between the members of a cluster, which a test can cut. Each request names its sender (X-Server-From), so one
-// member can be isolated in both directions.
-import { createServer, connect as dial, type Server, type Socket } from 'node:net'
+// Proxies the traffic between the members of an etcd cluster, so that a test can partition it. Each request names its
+// sender in the X-Server-From header, which lets the proxies isolate a member in both directions.
+import { connect, createServer, type Server, type Socket } from 'node:net'
 
 const HOST = '127.0.0.1'
-const FROM = /x-server-from: *([0-9a-f]+)/i
+const SENDER_HEADER = /x-server-from: *([0-9a-f]+)/i
 
+/** One proxied connection between two members. */
 interface Link {
-  /** The id of the member that dialed, as soon as it has said so. */
-  from: string
-  readonly to: number
-  readonly ends: readonly Socket[]
+  /** The id of the member that connected. Empty until its first request has arrived. */
+  senderId: string
+  readonly targetIndex: number
+  readonly sockets: readonly Socket[]
 }
 
 export class PeerNetwork {
-  /** Where each member is dialed. */
+  /** For each member, the port of its proxy. */
   readonly ports: readonly number[]
   readonly #servers: readonly Server[]
   readonly #links = new Set<Link>()
-  /** The members' ids, as hexadecimal digits. */
-  #ids: readonly string[] = []
-  #cutOff: ReadonlySet<number> = new Set()
+  /** In hexadecimal, as in the header. */
+  #memberIds: readonly string[] = []
+  #isolatedIndexes: ReadonlySet<number> = new Set()
 
   private constructor(servers: readonly Server[]) {
     this.#servers = servers
     this.ports = servers.map((server) => (server.address() as { port: number }).port)
   }
 
-  /** Proxies to where the members listen. */
-  static async start(listening: readonly number[]): Promise<PeerNetwork> {
+  /** Starts a proxy for each port on which a member listens for its peers. */
+  static async start(peerPorts: readonly number[]): Promise<PeerNetwork> {
     const accepting: { network?: PeerNetwork } = {}
     const servers = await Promise.all(
-      listening.map(
-        (port, to) =>
+      peerPorts.map(
+        (port, targetIndex) =>
           new Promise<Server>((resolve, reject) => {
-            const server = createServer((socket) => accepting.network?.accept(socket, to, port))
+            const server = createServer((socket) => accepting.network?.accept(socket, targetIndex, port))
             server.once('error', reject)
             server.listen(0, HOST, () => resolve(server))
           }),
@@ -44,49 +45,51 @@ export class PeerNetwork {
   }
 
   setMemberIds(ids: readonly string[]): void {
-    this.#ids = ids
+    this.#memberIds = ids
   }
 
-  /** Nothing reaches these members any more, and nothing that they send reaches another. */
-  cutOff(...members: readonly number[]): void {
-    this.#cutOff = new Set(members)
-    for (const link of this.#links) if (this.#isCut(link)) end(link)
+  /** Blocks all peer traffic to and from these members, until `heal`. */
+  cutOff(...memberIndexes: readonly number[]): void {
+    this.#isolatedIndexes = new Set(memberIndexes)
+    for (const link of this.#links) if (this.#isCut(link)) destroyLink(link)
   }
 
   heal(): void {
-    this.#cutOff = new Set()
+    this.#isolatedIndexes = new Set()
   }
 
   async close(): Promise<void> {
-    for (const link of this.#links) end(link)
-    await Promise.all(this.#servers.map((server) => new Promise((closed) => server.close(closed))))
+    for (const link of this.#links) destroyLink(link)
+    await Promise.all(this.#servers.map((server) => new Promise((resolve) => server.close(resolve))))
   }
 
-  #isCut({ from, to }: Link): boolean {
-    return this.#cutOff.has(to) || this.#cutOff.has(this.#ids.indexOf(from))
+  #isCut({ senderId, targetIndex }: Link): boolean {
+    return this.#isolatedIndexes.has(targetIndex) || this.#isolatedIndexes.has(this.#memberIds.indexOf(senderId))
   }
 
-  accept(near: Socket, to: number, port: number): void {
-    const far = dial(port, HOST)
-    const link: Link = { from: '', to, ends: [near, far] }
+  accept(senderSocket: Socket, targetIndex: number, port: number): void {
+    const targetSocket = connect(port, HOST)
+    const link: Link = { senderId: '', targetIndex, sockets: [senderSocket, targetSocket] }
     this.#links.add(link)
-    for (const socket of link.ends) {
+
+    for (const socket of link.sockets) {
       socket.on('error', () => {})
       socket.on('close', () => {
         this.#links.delete(link)
-        end(link)
+        destroyLink(link)
       })
     }
-    near.on('data', (bytes: Buffer) => {
-      if (link.from === '') link.from = FROM.exec(bytes.toString('latin1'))?.[1] ?? ''
-      if (this.#isCut(link)) end(link)
-      else far.write(bytes)
+
+    senderSocket.on('data', (bytes: Buffer) => {
+      if (link.senderId === '') link.senderId = SENDER_HEADER.exec(bytes.toString('latin1'))?.[1] ?? ''
+      if (this.#isCut(link)) destroyLink(link)
+      else targetSocket.write(bytes)
     })
-    far.on('data', (bytes: Buffer) => near.write(bytes))
-    if (this.#isCut(link)) end(link)
+    targetSocket.on('data', (bytes: Buffer) => senderSocket.write(bytes))
+    if (this.#isCut(link)) destroyLink(link)
   }
 }
 
-function end({ ends }: Link): void {
-  for (const socket of ends) socket.destroy()
+function destroyLink({ sockets }: Link): void {
+  for (const socket of sockets) socket.destroy()
 }

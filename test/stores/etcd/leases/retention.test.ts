@@ -1,81 +1,98 @@
-// For how long etcd remembers claims that have ended, so that an acquire which arrives late is refused.
+// When a claim ends, the store writes a marker key, so that a late acquire for that claim is refused. These tests cover
+// how long markers last, and how many of them share an etcd lease (the server's own TTL object).
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer, postToGateway } from '../../../servers/etcd.js'
 import { countKeysPerEtcdLease } from '../attached-keys.js'
 
-const [MINUTE_S, HOUR_S] = [60, 3_600]
+const MINUTE_S = 60
+const HOUR_S = 3_600
 const DAY_S = 24 * HOUR_S
 
-describe('etcd remembers a claim that has ended', () => {
+describe('etcd: markers of ended claims', () => {
   let server: EtcdServer
   beforeAll(async () => {
     server = await EtcdServer.start()
   })
   afterAll(() => server?.stop())
 
-  /** For how long, in seconds, after one lease was acquired and another one released, or withdrawn. */
-  async function rememberedAfter(otherTtlS: number, how: 'release' | 'withdraw', more: Partial<EtcdStoreOptions> = {}) {
-    const store = etcdStore({ endpoints: [server.url], prefix: `${otherTtlS} ${how}/`, ...more })
-    const ask = (key: string, ttlS: number) => ({ key, claim: 'a', holder: 'h', ttlMs: 1_000 * ttlS })
-    await store.acquire(ask('other', otherTtlS))
-    await store.acquire(ask('k', 30))
-    if (how === 'release') await store.release({ ...ask('k', 30), token: 1 })
+  /** Ends a lease of 30 s in a store that also holds one of `otherTtlS`, and returns the TTL of the marker. */
+  async function measureMarkerTtlS(
+    otherTtlS: number,
+    endBy: 'release' | 'withdraw',
+    options: Partial<EtcdStoreOptions> = {},
+  ) {
+    const store = etcdStore({ endpoints: [server.url], prefix: `${otherTtlS} ${endBy}/`, ...options })
+    const requestWithTtl = (key: string, ttlS: number) => ({ key, claim: 'a', holder: 'h', ttlMs: 1_000 * ttlS })
+    await store.acquire(requestWithTtl('other', otherTtlS))
+    await store.acquire(requestWithTtl('k', 30))
+
+    if (endBy === 'release') await store.release({ ...requestWithTtl('k', 30), token: 1 })
     else await store.withdraw('k', 'a')
-    expect(await store.acquire(ask('k', 30))).toMatchObject({ is: 'held', because: 'ended' })
+    expect(await store.acquire(requestWithTtl('k', 30))).toMatchObject({ is: 'held', because: 'ended' })
     await store.close()
-    const name = how === 'release' ? `${store.prefix}l/k` : `${store.prefix}t/k\0a`
-    const { kvs } = (await postToGateway(server.url, '/v3/kv/range', { key: btoa(name) })) as {
+
+    const markerKey = endBy === 'release' ? `${store.prefix}l/k` : `${store.prefix}t/k\0a`
+    const { kvs } = (await postToGateway(server.url, '/v3/kv/range', { key: btoa(markerKey) })) as {
       kvs: { lease: string }[]
     }
     return Number((await postToGateway(server.url, '/v3/lease/timetolive', { ID: kvs[0]?.lease })).grantedTTL)
   }
 
+  // Each upper bound is twice the lower one, because the store doubles the TTL so that later markers can share it.
   it.each([
-    ['a minute at least', 10, MINUTE_S, 2 * MINUTE_S],
-    ['two of the longest ttls that its process has asked for', HOUR_S, 2 * HOUR_S, 4 * HOUR_S],
-    ['a day at most, beside a lease of ten years', 3_650 * DAY_S, 12 * HOUR_S, DAY_S],
-  ])('for %s', async (_, otherTtlS, leastS, mostS) => {
-    for (const how of ['release', 'withdraw'] as const) {
-      const seconds = await rememberedAfter(otherTtlS, how)
-      expect(seconds).toBeGreaterThanOrEqual(leastS)
-      expect(seconds).toBeLessThanOrEqual(mostS)
+    ['at least a minute', 10, MINUTE_S, 2 * MINUTE_S],
+    ['at least twice the longest TTL that the store has requested', HOUR_S, 2 * HOUR_S, 4 * HOUR_S],
+    ['at most a day, even if the store holds a ten-year lease', 3_650 * DAY_S, 12 * HOUR_S, DAY_S],
+  ])('a released or withdrawn claim is remembered for %s', async (_, otherTtlS, minS, maxS) => {
+    for (const endBy of ['release', 'withdraw'] as const) {
+      const markerTtlS = await measureMarkerTtlS(otherTtlS, endBy)
+
+      expect(markerTtlS).toBeGreaterThanOrEqual(minS)
+      expect(markerTtlS).toBeLessThanOrEqual(maxS)
     }
   })
 
-  it('for longer where endedRetentionMs says so', async () => {
-    const week = { endedRetentionMs: 7_000 * DAY_S }
-    expect(await rememberedAfter(30, 'release', week)).toBeGreaterThanOrEqual(7 * DAY_S)
+  it('a released claim is remembered for a week if endedRetentionMs is a week', async () => {
+    const options = { endedRetentionMs: 7_000 * DAY_S }
+
+    expect(await measureMarkerTtlS(30, 'release', options)).toBeGreaterThanOrEqual(7 * DAY_S)
   })
 
-  const call = { timeoutMs: 60_000 }
-  const request = (key: string, claim = 'a') => ({ key, claim, holder: 'h', ttlMs: 600_000, shares: true })
-  const keys = (length: number) => Array.from({ length }, (_, n) => `order:${n}`)
+  const longTimeout = { timeoutMs: 60_000 }
+  const makeRequest = (key: string, claim = 'a') => ({ key, claim, holder: 'h', ttlMs: 600_000, shares: true })
+  const makeNames = (length: number) => Array.from({ length }, (_, i) => `order:${i}`)
 
   it.each<[string, (store: EtcdStore, key: string) => Promise<unknown>]>([
-    ['releases', (store, key) => store.release({ ...request(key), token: 1 }, call)],
-    ['handovers', (store, key) => store.acquire({ ...request(key, 'b'), replaces: 'a' }, call)],
-    ['withdrawals', (store, key) => store.withdraw(key, 'a', call)],
-    ['forced revocations', (store, key) => store.revoke(key, { force: true }, call)],
-  ])('on a new etcd lease after 250 ended claims, and keeps the earlier markers: %s', async (name, end) => {
+    ['releases', (store, key) => store.release({ ...makeRequest(key), token: 1 }, longTimeout)],
+    ['handovers', (store, key) => store.acquire({ ...makeRequest(key, 'b'), replaces: 'a' }, longTimeout)],
+    ['withdrawals', (store, key) => store.withdraw(key, 'a', longTimeout)],
+    ['forced revocations', (store, key) => store.revoke(key, { force: true }, longTimeout)],
+  ])('after 250 markers, %s use a new etcd lease, and the earlier markers remain', async (name, endClaim) => {
     const store = etcdStore({ endpoints: [server.url], prefix: `${name}/` })
-    await Promise.all(keys(8).map((key) => store.acquire(request(key), call)))
-    // Withdrawals of one key fill most of the first etcd lease, and the concurrent calls then cross its limit.
-    await Promise.all(keys(245).map((claim) => store.withdraw('busy', claim, call)))
-    await Promise.all(keys(8).map((key) => end(store, key)))
+    await Promise.all(makeNames(8).map((key) => store.acquire(makeRequest(key), longTimeout)))
+
+    // 245 withdrawals leave room for 5 markers on the first etcd lease, so 3 of the 8 concurrent calls need a new one.
+    await Promise.all(makeNames(245).map((claim) => store.withdraw('busy', claim, longTimeout)))
+    await Promise.all(makeNames(8).map((key) => endClaim(store, key)))
+
     expect(await countKeysPerEtcdLease(server.url, `${store.prefix}l/`)).toEqual([5, 3])
-    for (const key of keys(8)) expect(await store.acquire(request(key), call)).toMatchObject({ because: 'ended' })
+    for (const key of makeNames(8))
+      expect(await store.acquire(makeRequest(key), longTimeout)).toMatchObject({ because: 'ended' })
     await store.close()
   })
 
-  it('on one etcd lease, however often the same keys are released', async () => {
+  it('repeated releases of the same keys keep their markers on one etcd lease', async () => {
     const store = etcdStore({ endpoints: [server.url], prefix: 'repeated/' })
-    async function lock(key: string, claim: string) {
-      await store.acquire(request(key, claim), call)
-      await store.release({ ...request(key, claim), token: 1 }, call)
+    async function acquireAndRelease(key: string, claim: string) {
+      await store.acquire(makeRequest(key, claim), longTimeout)
+      await store.release({ ...makeRequest(key, claim), token: 1 }, longTimeout)
     }
-    await lock('first', 'a')
-    for (const claim of 'abcde') await Promise.all(keys(64).map((key) => lock(key, claim)))
+
+    // 321 releases exceed the limit of 250, but they overwrite the markers of only 65 keys.
+    await acquireAndRelease('first', 'a')
+    for (const claim of 'abcde') await Promise.all(makeNames(64).map((key) => acquireAndRelease(key, claim)))
+
     expect(await countKeysPerEtcdLease(server.url, `${store.prefix}l/`)).toEqual([65])
     await store.close()
   })
