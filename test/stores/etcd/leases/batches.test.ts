@@ -287,10 +287,27 @@ describe.concurrent('etcd: batches of operations', () => {
     await directStore.close()
   })
 
-  it('a batch goes to the next endpoint if the first is down', async () => {
+  it('a new store grants concurrent acquires if its first endpoint is down', async () => {
     const downUrl = `http://127.0.0.1:${await freePort()}`
     const store = etcdStore({ endpoints: [downUrl, server.url] })
 
+    const results = await Promise.all(Array.from({ length: 10 }, () => store.acquire(makeRequest(newKey()))))
+
+    expect(results.every(({ is }) => is === 'granted')).toBe(true)
+    await store.close()
+  })
+
+  it('the members of a batch are resent to the next endpoint if the current one has gone down', async () => {
+    // The first endpoint reaches the server until the store has chosen it and created its etcd leases. The batch is
+    // then the first request to find it down.
+    const firstUrl = `http://127.0.0.1:${await freePort()}`
+    let isFirstDown = false
+    const { store } = await setUp({
+      endpoints: [firstUrl, server.url],
+      fetch: (url, init) => fetch(isFirstDown ? url : url.replace(`${firstUrl}/`, `${server.url}/`), init),
+    })
+
+    isFirstDown = true
     const results = await Promise.all(Array.from({ length: 10 }, () => store.acquire(makeRequest(newKey()))))
 
     expect(results.every(({ is }) => is === 'granted')).toBe(true)

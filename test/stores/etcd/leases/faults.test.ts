@@ -401,14 +401,23 @@ describe('etcd behind a proxy', () => {
   )
 
   it('a release wakes a waiter whose watch stream was broken, even after a compaction', async () => {
+    let isStreamOpen = false
+    const store = etcdStore({
+      endpoints: [`http://127.0.0.1:${proxy.port}`],
+      async fetch(url, init) {
+        const response = await fetch(url, init)
+        if (url.endsWith('/v3/watch')) isStreamOpen = true
+        return response
+      },
+    })
     const key = newKey()
     await directStore.acquire(makeRequest(key, 'a'))
     const controller = new AbortController()
     let wakeUps = 0
     const watching = (async () => {
-      for await (const _ of proxiedStore.watch?.(key, { claim: 'b', signal: controller.signal }) ?? []) wakeUps++
+      for await (const _ of store.watch(key, { claim: 'b', signal: controller.signal })) wakeUps++
     })()
-    await waitUntil('the stream', () => proxy.counts.open > 0)
+    await waitUntil('the stream to open', () => isStreamOpen)
 
     // While the waiter is disconnected, the key is released, and a compaction removes that event from etcd's history.
     proxy.refuse()
@@ -424,6 +433,7 @@ describe('etcd behind a proxy', () => {
     await waitUntil('a wake-up', () => wakeUps > 0)
     controller.abort()
     await watching
+    await store.close()
   })
 
   it('streams that break on a dead endpoint do not make the store leave the working one', async () => {
