@@ -1,5 +1,5 @@
-// Faults of a server during a hold, as data: the fault, and whether two clients can consider themselves the holder
-// afterwards. They can when the server has lost the record of the lease.
+// The faults that fault-runs.test.ts injects while a client holds the key `k`. Each entry says whether two clients can
+// consider themselves the holder afterwards, which happens when the server has lost the record of the lease.
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { type RedisStore, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
@@ -9,31 +9,31 @@ import type { ClientKind, ConnectedClient } from '../clients.js'
 
 export interface FaultRun {
   readonly title: string
-  /** Whether two clients can consider themselves the holder at once. The register without a fence has to show it. */
+  /** Whether two clients can consider themselves the holder at once. The unfenced register must then show it. */
   readonly overlap: boolean
-  /** Arguments of the server. */
+  /** The server's command-line arguments. */
   readonly args?: readonly string[]
-  /** The ttl of the first holder. Default 60,000, so that it learns of a loss only long after. */
+  /** The TTL of the first holder. Default 60,000, so that it does not notice a loss for a long time. */
   readonly ttlMs?: number
   readonly renewEveryMs?: number
-  /** Causes the fault. Resolves when the next client can get the lease. `release` ends the first hold. */
-  inject(world: FaultFixture, release: () => Promise<void>): Promise<void>
+  /** Causes the fault, and resolves when the next client can get the lease. `release` releases the first lease. */
+  inject(fixture: FaultFixture, release: () => Promise<void>): Promise<void>
 }
 
-/** A server behind a proxy, and clients of one kind. */
+/** A server with a proxy in front of it. All clients that the fixture creates use the same driver. */
 export class FaultFixture {
   readonly server: RedisServer
   readonly proxy: TcpProxy
-  /** The port at which new clients find the server. */
+  /** The port that new clients connect to. A failover changes it. */
   port: number
-  readonly #kind: ClientKind
-  readonly #closing: (() => unknown)[] = []
+  readonly #clientKind: ClientKind
+  readonly #cleanups: (() => unknown)[] = []
 
   private constructor(server: RedisServer, proxy: TcpProxy, kind: ClientKind) {
     this.server = server
     this.proxy = proxy
     this.port = server.port
-    this.#kind = kind
+    this.#clientKind = kind
   }
 
   static async start(kind: ClientKind, args: readonly string[]): Promise<FaultFixture> {
@@ -41,7 +41,7 @@ export class FaultFixture {
     return new FaultFixture(server, await tcpProxy({ port: server.port }), kind)
   }
 
-  /** A client on this port. Default: the present port of the server. */
+  /** Connects a client, by default directly to the current server. */
   async createLeases(port = this.port): Promise<Leases> {
     const { client, close } = await this.#connect(port)
     const leases = createLeases({ store: redisStore(client) })
@@ -59,11 +59,13 @@ export class FaultFixture {
     return redisStore(client)
   }
 
-  /** Gives up after 5 s, since a client may try for ever to connect to a server that was killed. */
+  /** Gives up after 5 s, since a client may try forever to connect to a server that was killed. */
   async #connect(port: number): Promise<ConnectedClient> {
-    const connecting = this.#kind.standalone(port)
+    const connecting = this.#clientKind.standalone(port)
     const connected = await Promise.race([connecting, realSleep(5_000)])
     if (connected !== undefined) return connected
+
+    // Closes the connection if it is established after all.
     connecting.then(
       ({ close }) => close(),
       () => {},
@@ -75,24 +77,25 @@ export class FaultFixture {
     return redisCli(this.server.port, ...command)
   }
 
-  defer(close: () => unknown): void {
-    this.#closing.push(close)
+  /** Registers a cleanup. `close` runs the cleanups in reverse order. */
+  defer(cleanup: () => unknown): void {
+    this.#cleanups.push(cleanup)
   }
 
   async close(): Promise<void> {
-    for (const close of this.#closing.reverse()) await close()
+    for (const cleanup of this.#cleanups.reverse()) await cleanup()
     await this.proxy.close()
     await this.server.stop()
   }
 }
 
-/** Waits for a renewal: the ttl of the record is longer than a moment before. */
-async function aRenewal({ server }: FaultFixture): Promise<void> {
-  let before = Number.POSITIVE_INFINITY
+/** Waits until the record's TTL in Redis grows between two polls, which only a renewal causes. */
+async function waitForRenewal({ server }: FaultFixture): Promise<void> {
+  let previousMs = Number.POSITIVE_INFINITY
   await waitUntil('a renewal', async () => {
-    const leftMs = Number(await redisCli(server.port, 'pttl', 'holdfast:k'))
-    const isRenewed = leftMs > before
-    before = leftMs
+    const remainingMs = Number(await redisCli(server.port, 'pttl', 'holdfast:k'))
+    const isRenewed = remainingMs > previousMs
+    previousMs = remainingMs
     return isRenewed
   })
 }
@@ -107,72 +110,84 @@ export const faultRuns: readonly FaultRun[] = [
     },
   },
   {
-    title: 'FLUSHALL',
+    title: 'FLUSHALL deletes the record',
     overlap: true,
-    async inject(world) {
-      await world.sendCommand('flushall')
+    async inject(fixture) {
+      await fixture.sendCommand('flushall')
     },
   },
   {
     title: 'the server restarts with a dump from before the grant',
     overlap: true,
     args: ['--dbfilename', 'dump.rdb'],
-    async inject(world) {
-      // A dump without the record, as the server would have saved it before the grant.
-      await world.sendCommand('del', 'holdfast:k')
-      await world.sendCommand('save')
-      await world.server.kill()
-      await world.server.start()
+    async inject(fixture) {
+      // Saves a dump without the record, as the server would have done before the grant.
+      await fixture.sendCommand('del', 'holdfast:k')
+      await fixture.sendCommand('save')
+
+      await fixture.server.kill()
+      await fixture.server.start()
     },
   },
   {
     title: 'the record is evicted at maxmemory',
     overlap: true,
+    // With this policy, a full server evicts random keys, so filling it eventually evicts the record.
     args: ['--maxmemory', '3mb', '--maxmemory-policy', 'allkeys-random'],
-    async inject(world) {
-      const fill = "for i = 1, 2000 do redis.call('SET', ARGV[1] .. ':' .. i, string.rep('x', 200)) end"
-      for (let i = 0; (await world.sendCommand('exists', 'holdfast:k')) === '1'; i++) {
-        await world.sendCommand('eval', fill, '0', String(i)).catch(() => {})
+    async inject(fixture) {
+      const fillScript = "for i = 1, 2000 do redis.call('SET', ARGV[1] .. ':' .. i, string.rep('x', 200)) end"
+      for (let i = 0; (await fixture.sendCommand('exists', 'holdfast:k')) === '1'; i++) {
+        await fixture.sendCommand('eval', fillScript, '0', String(i)).catch(() => {})
       }
     },
   },
   {
-    title: 'a failover to a replica that lacks the grant',
+    title: 'a failover promotes a replica that is missing the grant',
     overlap: true,
-    async inject(world) {
-      // An empty server stands for a replica that was cut off before the grant.
+    async inject(fixture) {
+      // An empty server stands in for a replica that was partitioned before the grant.
       const replica = await RedisServer.start()
-      world.defer(() => replica.stop())
-      // Before the kill, so that no new client connects to the old server.
-      world.port = replica.port
-      await world.server.kill()
+      fixture.defer(() => replica.stop())
+
+      // The port changes before the kill, so that no new client connects to the old server.
+      fixture.port = replica.port
+      await fixture.server.kill()
     },
   },
   {
-    title: 'a failover to a replica that has the grant',
+    title: 'a failover promotes a replica that has the grant',
     overlap: false,
     ttlMs: 4_000,
     renewEveryMs: 1_000,
-    async inject(world) {
-      const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(world.server.port))
-      world.defer(() => replica.stop())
-      await waitUntil('the record there', async () => (await redisCli(replica.port, 'exists', 'holdfast:k')) === '1')
-      // Replication is asynchronous. If the replica lacked a confirmed renewal, the lease would expire there too early.
-      world.proxy.hang()
-      await world.sendCommand('set', 'last write', '')
-      await waitUntil('all renewals there', async () => (await redisCli(replica.port, 'exists', 'last write')) === '1')
-      world.port = replica.port
-      await world.server.kill()
+    async inject(fixture) {
+      const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(fixture.server.port))
+      fixture.defer(() => replica.stop())
+      await waitUntil(
+        'the record on the replica',
+        async () => (await redisCli(replica.port, 'exists', 'holdfast:k')) === '1',
+      )
+
+      // Replication is asynchronous. If the replica missed a confirmed renewal, the lease would expire there too early.
+      // So block further renewals, and wait until a later write has been replicated.
+      fixture.proxy.hang()
+      await fixture.sendCommand('set', 'last write', '')
+      await waitUntil(
+        'all renewals on the replica',
+        async () => (await redisCli(replica.port, 'exists', 'last write')) === '1',
+      )
+
+      fixture.port = replica.port
+      await fixture.server.kill()
       await redisCli(replica.port, 'replicaof', 'no', 'one')
     },
   },
   {
-    title: 'SCRIPT FLUSH 30 times',
+    title: 'SCRIPT FLUSH runs 30 times',
     overlap: false,
     ttlMs: 10_000,
     renewEveryMs: 100,
-    async inject(world, release) {
-      for (let i = 0; i < 30; i++) await world.sendCommand('script', 'flush')
+    async inject(fixture, release) {
+      for (let i = 0; i < 30; i++) await fixture.sendCommand('script', 'flush')
       await release()
     },
   },
@@ -188,7 +203,7 @@ export const faultRuns: readonly FaultRun[] = [
     },
   },
   {
-    title: 'the network of the holder hangs until the deadline has passed',
+    title: "the holder's network hangs until the deadline has passed",
     overlap: false,
     ttlMs: 3_000,
     renewEveryMs: 500,
@@ -203,10 +218,10 @@ export const faultRuns: readonly FaultRun[] = [
     overlap: false,
     ttlMs: 10_000,
     renewEveryMs: 200,
-    async inject(world, release) {
-      world.proxy.swallowReplies()
+    async inject(fixture, release) {
+      fixture.proxy.swallowReplies()
       await realSleep(1_500)
-      world.proxy.heal()
+      fixture.proxy.heal()
       await release()
     },
   },
@@ -214,14 +229,14 @@ export const faultRuns: readonly FaultRun[] = [
     title: 'the reply to the release is lost',
     overlap: false,
     ttlMs: 10_000,
-    async inject(world, release) {
-      world.proxy.swallowReplies()
+    async inject(fixture, release) {
+      fixture.proxy.swallowReplies()
       await release()
-      world.proxy.heal()
+      fixture.proxy.heal()
     },
   },
   {
-    title: 'replies are lost on a connection that is cut again and again',
+    title: 'the connection is reset repeatedly, and loses replies',
     overlap: false,
     ttlMs: 20_000,
     renewEveryMs: 200,
@@ -237,34 +252,39 @@ export const faultRuns: readonly FaultRun[] = [
     },
   },
   {
-    title: 'the primary is a replica for 1.5 s',
+    title: 'the primary is demoted to a replica for 1.5 s',
     overlap: false,
     ttlMs: 20_000,
     renewEveryMs: 200,
-    async inject(world, release) {
-      await world.sendCommand('replicaof', '127.0.0.1', '1')
+    async inject(fixture, release) {
+      // No primary listens on port 1, so the server keeps its data, but rejects writes.
+      await fixture.sendCommand('replicaof', '127.0.0.1', '1')
       await realSleep(1_500)
-      await world.sendCommand('replicaof', 'no', 'one')
-      await aRenewal(world)
+      await fixture.sendCommand('replicaof', 'no', 'one')
+
+      await waitForRenewal(fixture)
       await release()
     },
   },
   {
-    title: 'the server restarts with all its data, and loads it for a second',
+    title: 'the server restarts with all its data, and takes a second to load it',
     overlap: false,
+    // `key-load-delay` is in µs, so the 1,000 filler keys take a second to load from the dump.
     args: ['--appendonly', 'no', '--dbfilename', 'dump.rdb', '--key-load-delay', '1000'],
     ttlMs: 20_000,
     renewEveryMs: 500,
-    async inject(world, release) {
-      await world.sendCommand('eval', "for i = 1, 1000 do redis.call('SET', 'filler' .. i, 'x') end", '0')
-      await world.sendCommand('save')
-      await world.server.kill()
-      await world.server.start()
+    async inject(fixture, release) {
+      await fixture.sendCommand('eval', "for i = 1, 1000 do redis.call('SET', 'filler' .. i, 'x') end", '0')
+      await fixture.sendCommand('save')
+
+      await fixture.server.kill()
+      await fixture.server.start()
       await waitUntil(
-        'all its data',
-        async () => !(await world.sendCommand('exists', 'holdfast:k')).includes('LOADING'),
+        'the server to load its data',
+        async () => !(await fixture.sendCommand('exists', 'holdfast:k')).includes('LOADING'),
       )
-      await aRenewal(world)
+
+      await waitForRenewal(fixture)
       await release()
     },
   },

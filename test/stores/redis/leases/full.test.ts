@@ -1,4 +1,5 @@
-// A Redis at `maxmemory` refuses new work. Work that has begun can renew, release and record its outcome.
+// A Redis server that has reached `maxmemory` rejects new work. Work that has already begun must still be able to
+// renew, release and record its outcome.
 import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { createLeases, type LeaseStore } from '../../../../src/index.js'
@@ -9,7 +10,7 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { type ConnectedClient, getClientKind } from '../clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
-const FULL = { message: expect.stringContaining('has reached maxmemory') }
+const MAXMEMORY_ERROR = { message: expect.stringContaining('has reached maxmemory') }
 
 let servers: RedisServer[] = []
 let connections: ConnectedClient[] = []
@@ -22,18 +23,20 @@ afterAll(async () => {
   await Promise.all(servers.map((server) => server.stop()))
 })
 
-const onAll = (...command: string[]) => Promise.all(servers.map(({ port }) => redisCli(port, ...command)))
-const fill = () => onAll('config', 'set', 'maxmemory', '1')
-afterEach(() => onAll('config', 'set', 'maxmemory', '0'))
+const sendToAllServers = (...command: string[]) => Promise.all(servers.map(({ port }) => redisCli(port, ...command)))
+/** Sets a limit of one byte. Under the default policy, `noeviction`, the servers then reject writes that add data. */
+const makeServersFull = () => sendToAllServers('config', 'set', 'maxmemory', '1')
+const removeMemoryLimit = () => sendToAllServers('config', 'set', 'maxmemory', '0')
+afterEach(() => removeMemoryLimit())
 
-const client = () => (connections[0] as ConnectedClient).client
+const firstServerClient = () => (connections[0] as ConnectedClient).client
 const STORES: [string, () => LeaseStore][] = [
-  ['one server', () => redisStore(client())],
+  ['one server', () => redisStore(firstServerClient())],
   [
     'a quorum',
     () =>
       quorumStore(
-        connections.map((one) => redisStore(one.client)),
+        connections.map(({ client }) => redisStore(client)),
         { nodeTimeoutMs: 10_000 },
       ),
   ],
@@ -45,9 +48,9 @@ async function expectRenewedAndReleased(store: LeaseStore, key: string, claim: s
   expect(await store.release(makeGrant(key, claim))).toEqual({ is: 'released' })
 }
 
-describe.each(STORES)('on %s that is full', (name, open) => {
-  function start() {
-    const store = open()
+describe.each(STORES)('on %s', (storeName, createStore) => {
+  function setUp() {
+    const store = createStore()
     const leases = createLeases({ store, ttlMs: 60_000, callTimeoutMs: 20_000, onEvent: () => {} })
     onTestFinished(() => leases.close())
     return { store, leases }
@@ -56,80 +59,102 @@ describe.each(STORES)('on %s that is full', (name, open) => {
   it.each([
     ['a plain lease', {}],
     ['a lease with meta', { meta: { a: 1 } }],
-  ])('%s is renewed and released, and a new one is refused', async (_, options) => {
-    const { store } = start()
+  ])('at maxmemory, %s can be renewed and released, but a new acquire is rejected', async (_, options) => {
+    const { store } = setUp()
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a', options)
-    await fill()
+
+    await makeServersFull()
+
     await expectRenewedAndReleased(store, key, 'a')
-    await expect(store.acquire(makeAcquireRequest(key, 'b'))).rejects.toMatchObject(FULL)
+    await expect(store.acquire(makeAcquireRequest(key, 'b'))).rejects.toMatchObject(MAXMEMORY_ERROR)
   })
 
-  it('a claim is withdrawn, and a lease is revoked', async () => {
-    const { store } = start()
-    const [withdrawn, revoked, late] = [uniqueName(), uniqueName(), uniqueName()]
-    await Promise.all([acquireOrThrow(store, withdrawn, 'a'), acquireOrThrow(store, revoked, 'a')])
-    await fill()
-    await Promise.all([store.withdraw(withdrawn, 'a'), store.withdraw(late, 'a')])
-    await store.revoke(revoked, { force: true })
-    await onAll('config', 'set', 'maxmemory', '0')
-    await Promise.all([acquireOrThrow(store, withdrawn, 'b'), acquireOrThrow(store, revoked, 'b')])
-    expect(await store.acquire(makeAcquireRequest(late, 'a'))).toMatchObject({ because: 'ended' })
+  it('at maxmemory, a claim can be withdrawn and a lease can be revoked', async () => {
+    const { store } = setUp()
+    const withdrawnKey = uniqueName()
+    const revokedKey = uniqueName()
+    const neverAcquiredKey = uniqueName()
+    await Promise.all([acquireOrThrow(store, withdrawnKey, 'a'), acquireOrThrow(store, revokedKey, 'a')])
+
+    await makeServersFull()
+    await Promise.all([store.withdraw(withdrawnKey, 'a'), store.withdraw(neverAcquiredKey, 'a')])
+    await store.revoke(revokedKey, { force: true })
+    await removeMemoryLimit()
+
+    // Both held keys are free again, and an acquire that arrives after its withdrawal is rejected.
+    await Promise.all([acquireOrThrow(store, withdrawnKey, 'b'), acquireOrThrow(store, revokedKey, 'b')])
+    expect(await store.acquire(makeAcquireRequest(neverAcquiredKey, 'a'))).toMatchObject({ because: 'ended' })
   })
 
-  it('a key is released although its next local waiter is refused', async () => {
-    const { leases } = start()
+  it('at maxmemory, a release succeeds although the server rejects the next local waiter', async () => {
+    const { leases } = setUp()
     const key = uniqueName()
-    const first = await leases.acquire(key)
-    // Another ttl keeps the client from handing the lease over by itself.
-    const waiting = leases.acquire(key, { ttlMs: HOUR_MS, waitMs: HOUR_MS })
-    await fill()
-    expect(await first.release()).toEqual({ is: 'released' })
-    await onAll('config', 'set', 'maxmemory', '0')
-    await (await waiting).release()
+    const firstLease = await leases.acquire(key)
+    // A different TTL prevents a local handover, so the waiter needs a grant from the server.
+    const nextLease = leases.acquire(key, { ttlMs: HOUR_MS, waitMs: HOUR_MS })
+
+    await makeServersFull()
+    expect(await firstLease.release()).toEqual({ is: 'released' })
+
+    await removeMemoryLimit()
+    await (await nextLease).release()
   })
 
-  it("a schedule records its run's outcome", async () => {
-    const { store, leases } = start()
+  it('a scheduled run that reaches maxmemory records its outcome and releases its key', async () => {
+    const { store, leases } = setUp()
     const job = uniqueName()
-    leases.schedule(job, 100, fill)
+
+    leases.schedule(job, 100, makeServersFull)
+
     await waitUntil('the outcome', async () => Object((await store.inspect(`${job}#last`))?.meta).run?.outcome === 'ok')
     await leases.close()
-    expect(await redisStore(client()).inspect(job)).toMatchObject({ state: 'free' })
+    expect(await redisStore(firstServerClient()).inspect(job)).toMatchObject({ state: 'free' })
   })
 
-  if (name === 'one server') {
-    it.each([2, 60])('%i holders of a semaphore renew and release', async (limit) => {
-      const { store } = start()
+  if (storeName === 'one server') {
+    // With 60 holders, the record is large enough to be indexed.
+    it.each([2, 60])('at maxmemory, all %i holders of a semaphore can renew and release', async (limit) => {
+      const { store } = setUp()
       const key = uniqueName()
       for (let i = 0; i < limit; i++) await acquireOrThrow(store, key, `c${i}`, { limit })
-      await fill()
+
+      await makeServersFull()
+
       for (let i = 0; i < limit; i++) await expectRenewedAndReleased(store, key, `c${i}`)
     })
   }
 })
 
-it.each(['pexpire', 'del'])('a full server renews and releases for a user without the right to %s', async (command) => {
-  await onAll('acl', 'setuser', 'default', `-${command}`)
-  onTestFinished(async () => void (await onAll('acl', 'setuser', 'default', `+${command}`)))
-  const [store, key] = [redisStore(client()), uniqueName()]
+// A full server checks only a script's first write, so the scripts begin with a harmless PEXPIRE or DEL.
+it.each(['pexpire', 'del'])('at maxmemory, a user who may not run %s can renew and release', async (command) => {
+  await sendToAllServers('acl', 'setuser', 'default', `-${command}`)
+  onTestFinished(async () => void (await sendToAllServers('acl', 'setuser', 'default', `+${command}`)))
+  const store = redisStore(firstServerClient())
+  const key = uniqueName()
   await acquireOrThrow(store, key, 'a')
-  await fill()
+
+  await makeServersFull()
+
   await expectRenewedAndReleased(store, key, 'a')
 })
 
-describe('on a full server, a run of once', () => {
-  it('stores its result, and a new key is refused', async () => {
-    const records = redisRecords(client())
-    const run = { key: uniqueName(), fingerprint: 'f' }
+describe('idempotency records', () => {
+  it('a call of once that reaches maxmemory stores its result, but a call with a new key is rejected', async () => {
+    const records = redisRecords(firstServerClient())
+    const options = { key: uniqueName(), fingerprint: 'f' }
     const result = 'x'.repeat(10_000)
-    expect(await once(records, run, () => fill().then(() => result))).toBe(result)
-    expect(await once(records, run, () => 'again')).toBe(result)
-    await expect(once(records, { ...run, key: uniqueName(), waitMs: 0 }, () => 1)).rejects.toMatchObject(FULL)
+
+    expect(await once(records, options, () => makeServersFull().then(() => result))).toBe(result)
+
+    expect(await once(records, options, () => 'again')).toBe(result)
+    await expect(once(records, { ...options, key: uniqueName(), waitMs: 0 }, () => 1)).rejects.toMatchObject(
+      MAXMEMORY_ERROR,
+    )
   })
 
-  it('is extended and withdrawn', async () => {
-    const records = redisRecords(client())
+  it('at maxmemory, the record of a running call can be extended and withdrawn', async () => {
+    const records = redisRecords(firstServerClient())
     const run = { key: uniqueName(), claim: 'a' }
     await records.begin({
       ...run,
@@ -139,7 +164,9 @@ describe('on a full server, a run of once', () => {
       retentionMs: HOUR_MS,
       takeOver: false,
     })
-    await fill()
+
+    await makeServersFull()
+
     expect(await records.extend(run, HOUR_MS, HOUR_MS)).toBe('extended')
     await records.withdraw(run)
     expect(await records.inspect(run.key)).not.toMatchObject({ state: 'running' })

@@ -1,11 +1,13 @@
-// Pitfalls of holding and releasing a lock: renewals during the release, short and long outages, errors of the work.
+// Pitfalls of holding and releasing a lock: a renewal during the release, short and long outages, and work that throws.
+// cases.test.ts runs each case with Holdfast, which must pass, and with a naive lock, which must fail with
+// `naiveError`.
 
 import { redisCli } from '../../../servers/redis.js'
 import { realSleep } from '../../../servers/waiting.js'
 import { type CaseLease, expectEventually, expectThat, type ServerCase, settleWithin } from './case-fixture.js'
 
-/** The reason for which the lease was reported lost, if it was. */
-function lossOf({ signal }: CaseLease): string | undefined {
+/** Returns why the lease was reported lost, or undefined if it is still held or was released. */
+function getLossReason({ signal }: CaseLease): string | undefined {
   if (!signal.aborted) return undefined
   const { reason, message } = signal.reason as { reason?: string; message?: string }
   return reason === 'released' ? undefined : `${reason ?? message}`
@@ -13,78 +15,89 @@ function lossOf({ signal }: CaseLease): string | undefined {
 
 export const holdCases: ServerCase[] = [
   {
-    title: 'a release during a renewal is not reported as a loss, and no further renewal is sent',
+    title: 'a release during a renewal is not reported as a loss, and no more renewals are sent',
     naiveError: /a released lease was reported lost/,
-    async run(stage) {
-      const proxy = await stage.startProxy()
+    async run(fixture) {
+      const proxy = await fixture.startProxy()
       // A release that timed out would be followed by a withdrawal, which looks like a renewal in the statistics.
-      const client = await stage.connect({ port: proxy.port, callTimeoutMs: 10_000 })
-      const warm = await client.acquire('warm', { ttlMs: 600_000 })
-      await warm.renew()
-      await warm.release()
+      const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 10_000 })
+      const warmUpLease = await client.acquire('warm', { ttlMs: 600_000 })
+      await warmUpLease.renew()
+      await warmUpLease.release()
       const lease = await client.acquire('k', { ttlMs: 600_000, renewEveryMs: 500 })
+
+      // The proxy holds back the reply to a renewal until the release has been called.
       proxy.hang('toClient')
-      const { bytesToServer } = proxy.counts
-      await expectEventually('no renewal was sent', () => proxy.counts.bytesToServer > bytesToServer)
-      const released = lease.release()
+      const bytesBeforeRenewal = proxy.counts.bytesToServer
+      await expectEventually('no renewal was sent', () => proxy.counts.bytesToServer > bytesBeforeRenewal)
+      const releasing = lease.release()
       proxy.heal()
-      await released
-      await redisCli(stage.server.port, 'config', 'resetstat')
-      await realSleep(1_500) // three times as long as to the next renewal
-      const stats = await redisCli(stage.server.port, 'info', 'commandstats')
-      await (await client.acquire('later')).release() // these replies follow that of any renewal
-      expectThat(lossOf(lease) === undefined, `a released lease was reported lost: ${lossOf(lease)}`)
+      await releasing
+
+      await redisCli(fixture.server.port, 'config', 'resetstat')
+      await realSleep(1_500) // three renewal intervals
+      const stats = await redisCli(fixture.server.port, 'info', 'commandstats')
+      // Replies arrive in order, so after this round trip the client has received the reply to any renewal.
+      await (await client.acquire('later')).release()
+
+      expectThat(getLossReason(lease) === undefined, `a released lease was reported lost: ${getLossReason(lease)}`)
       expectThat(!/cmdstat_(evalsha|pexpire)/.test(stats), 'a renewal followed the release')
-      expectThat(!(await stage.inspect('k')).held, 'the key is still held')
+      expectThat(!(await fixture.inspect('k')).held, 'the key is still held')
     },
   },
   {
     title: 'an acquire that is aborted between its grant and the reply leaves the key free',
     naiveError: /the key stays locked, and is renewed, without a holder/,
-    async run(stage) {
-      const proxy = await stage.startProxy()
-      const client = await stage.connect({ port: proxy.port, callTimeoutMs: 5_000 })
+    async run(fixture) {
+      const proxy = await fixture.startProxy()
+      const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 5_000 })
       await (await client.acquire('warm', { ttlMs: 60_000 })).release()
+
+      // The proxy holds back the reply until the server has granted the lease and the caller has aborted.
       proxy.hang('toClient')
       const controller = new AbortController()
-      const asked = settleWithin(client.acquire('k', { ttlMs: 60_000, signal: controller.signal }), 30_000)
-      await expectEventually('the acquire never arrived', async () => (await stage.inspect('k')).held)
+      const acquiring = settleWithin(client.acquire('k', { ttlMs: 60_000, signal: controller.signal }), 30_000)
+      await expectEventually('the acquire never arrived', async () => (await fixture.inspect('k')).held)
       controller.abort()
       await realSleep(50)
       proxy.heal()
-      await asked
+      await acquiring
+
       await expectEventually(
         'the key stays locked, and is renewed, without a holder',
-        async () => !(await stage.inspect('k')).held,
-        stage.waitLimitMs,
+        async () => !(await fixture.inspect('k')).held,
+        fixture.waitLimitMs,
       )
     },
   },
   {
     title: 'a release whose reply is lost does not fail, and frees the key',
     naiveError: /the release failed/,
-    async run(stage) {
-      const proxy = await stage.startProxy()
-      const client = await stage.connect({ port: proxy.port, callTimeoutMs: 1_000 })
+    async run(fixture) {
+      const proxy = await fixture.startProxy()
+      const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 1_000 })
       const lease = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 500 })
+
       proxy.swallowReplies()
       const { error } = await settleWithin(lease.release())
       proxy.heal()
+
       expectThat(error === undefined, `the release failed: ${error}`)
-      expectThat(lossOf(lease) === undefined, `it was reported as a loss: ${lossOf(lease)}`)
-      await expectEventually('the key is still held', async () => !(await stage.inspect('k')).held)
+      expectThat(getLossReason(lease) === undefined, `the release was reported as a loss: ${getLossReason(lease)}`)
+      await expectEventually('the key is still held', async () => !(await fixture.inspect('k')).held)
     },
   },
   ...(['hangs', 'resets', 'loses replies'] as const).map(
-    (what): ServerCase => ({
-      title: `a lease is kept when the network ${what} for 2 s`,
+    (fault): ServerCase => ({
+      title: `a lease is kept when the network ${fault} for 2 s`,
       naiveError: /the lease was lost by a short outage/,
-      async run(stage) {
-        const proxy = await stage.startProxy()
-        const client = await stage.connect({ port: proxy.port, callTimeoutMs: 500 })
+      async run(fixture) {
+        const proxy = await fixture.startProxy()
+        const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 500 })
         const lease = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 400 })
-        if (what === 'hangs') proxy.hang()
-        else if (what === 'loses replies') proxy.swallowReplies()
+
+        if (fault === 'hangs') proxy.hang()
+        else if (fault === 'loses replies') proxy.swallowReplies()
         else {
           proxy.refuse()
           proxy.cut()
@@ -92,90 +105,107 @@ export const holdCases: ServerCase[] = [
         // Timers fire in order, even after a stall. So a renewal begins in the first wait, and times out in the second.
         for (const ms of [500, 1_500]) await realSleep(ms)
         proxy.heal()
-        await stage.waitForRenewal('k', 'the lease was lost by a short outage')
+
+        await fixture.waitForRenewal('k', 'the lease was lost by a short outage')
         expectThat(lease.held && !lease.signal.aborted, 'the lease was lost by a short outage')
       },
     }),
   ),
   {
-    title: 'an outage longer than the ttl ends the lease at its deadline, and the next lease of that key is renewed',
+    title: 'in an outage longer than the TTL, the lease is lost at its deadline, and the next lease is renewed again',
     naiveError: /before its ttl was over/,
-    async run(stage) {
-      const proxy = await stage.startProxy()
-      const client = await stage.connect({ port: proxy.port, callTimeoutMs: 500 })
+    async run(fixture) {
+      const proxy = await fixture.startProxy()
+      const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 500 })
       const startedMs = performance.now()
       const lease = await client.acquire('k', { ttlMs: 6_000, renewEveryMs: 500 })
+
       proxy.hang()
-      let aborts = 0
-      lease.signal.addEventListener('abort', () => aborts++)
+      let abortCount = 0
+      lease.signal.addEventListener('abort', () => abortCount++)
       await expectEventually('the loss was never reported', () => lease.signal.aborted)
-      const afterMs = Math.round(performance.now() - startedMs)
-      expectThat(afterMs > 5_000, `lost by an outage that lasted ${afterMs} ms, before its ttl was over`)
+      const lostAfterMs = Math.round(performance.now() - startedMs)
+      // The deadline is a safety margin before the end of the TTL.
+      expectThat(lostAfterMs > 5_000, `lost by an outage that lasted ${lostAfterMs} ms, before its ttl was over`)
+
       proxy.heal()
-      const again = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 500 })
-      await stage.waitForRenewal('k', 'the next lease of that key was not renewed')
-      expectThat(aborts === 1 && !lease.held, `the loss was reported ${aborts} times`)
-      expectThat(again.held, 'the next lease of that key was lost')
-      expectThat(again.token > lease.token, 'its token did not rise')
+      const nextLease = await client.acquire('k', { ttlMs: 60_000, renewEveryMs: 500 })
+      await fixture.waitForRenewal('k', 'the next lease of that key was not renewed')
+
+      expectThat(abortCount === 1, `the loss was reported ${abortCount} times`)
+      expectThat(!lease.held, 'the lost lease is reported as held')
+      expectThat(nextLease.held, 'the next lease of that key was lost')
+      expectThat(nextLease.token > lease.token, 'the token of the next lease is not higher')
     },
   },
   {
-    title: 'a holder whose lease has expired can neither renew nor release the lease of the next',
+    title: "a holder whose lease has expired can neither renew nor release the next holder's lease",
     naiveError: /renewed the lease of the next/,
-    async run(stage) {
-      const late = await (await stage.connect()).acquire('k', { ttlMs: 500, renew: false })
-      await expectEventually('it never expired', async () => !(await stage.inspect('k')).held)
-      const next = await (await stage.connect()).acquire('k', { ttlMs: 600_000, renew: false })
-      const before = await stage.inspect('k')
-      const { error } = await settleWithin(late.renew())
-      const after = await stage.inspect('k')
+    async run(fixture) {
+      const expiredLease = await (await fixture.connect()).acquire('k', { ttlMs: 500, renew: false })
+      await expectEventually('the first lease never expired', async () => !(await fixture.inspect('k')).held)
+      const nextLease = await (await fixture.connect()).acquire('k', { ttlMs: 600_000, renew: false })
+
+      const beforeRenewal = await fixture.inspect('k')
+      const { error } = await settleWithin(expiredLease.renew())
+      const afterRenewal = await fixture.inspect('k')
+      // The stale renewal must neither extend the next lease, nor shorten it to the first holder's 500 ms.
       expectThat(
-        after.remainingMs <= before.remainingMs && after.remainingMs > 300_000,
-        'renewed the lease of the next',
+        afterRenewal.remainingMs <= beforeRenewal.remainingMs && afterRenewal.remainingMs > 300_000,
+        'the old holder renewed the lease of the next holder',
       )
-      expectThat((error as { code?: string } | undefined)?.code === 'LEASE_LOST', `did not learn of its loss: ${error}`)
-      await settleWithin(late.release())
-      expectThat((await stage.inspect('k')).held, 'released the lease of the next')
-      await next.renew()
+      expectThat(
+        (error as { code?: string } | undefined)?.code === 'LEASE_LOST',
+        `the old holder did not detect its loss: ${error}`,
+      )
+
+      await settleWithin(expiredLease.release())
+      expectThat((await fixture.inspect('k')).held, 'the old holder released the lease of the next holder')
+      await nextLease.renew()
     },
   },
   {
-    title: 'when the lease is lost before the work returns, the error carries the value of the work',
+    title: "if the lease is lost before the work returns, the error carries the work's return value",
     naiveError: /the value of the work is lost/,
-    async run(stage) {
-      const client = await stage.connect({ callTimeoutMs: 10_000 }) // Only the release's reply reveals the loss.
-      const held = client.hold('k', { ttlMs: 30_000 }, async () => {
-        await redisCli(stage.server.port, 'del', stage.redisKey('k'))
+    async run(fixture) {
+      const client = await fixture.connect({ callTimeoutMs: 10_000 }) // Only the release's reply reveals the loss.
+
+      const holding = client.hold('k', { ttlMs: 30_000 }, async () => {
+        await redisCli(fixture.server.port, 'del', fixture.redisKey('k'))
         return 42
       })
-      const { error } = await settleWithin(held)
-      const { outcome: carried, reason } = (error ?? {}) as { outcome?: { value?: unknown }; reason?: string }
-      expectThat(carried?.value === 42, `the value of the work is lost: ${error}`)
+      const { error } = await settleWithin(holding)
+
+      const { outcome, reason } = (error ?? {}) as { outcome?: { value?: unknown }; reason?: string }
+      expectThat(outcome?.value === 42, `the value of the work is lost: ${error}`)
       expectThat(reason !== undefined, 'the error does not say how the lease was lost')
     },
   },
   {
-    title:
-      'when the work throws while the server is down, its own error reaches the caller long before the ttl expires',
+    title: 'if the work throws while the server is down, the caller gets that error long before the TTL expires',
     naiveError: /the caller got another error/,
-    async run(stage) {
-      const client = await stage.connect({ callTimeoutMs: 1_000 })
-      const mine = new Error('mine')
-      const held = client.hold('k', { ttlMs: 600_000, waitMs: 30_000 }, async () => {
-        await stage.server.kill()
-        throw mine
+    async run(fixture) {
+      const client = await fixture.connect({ callTimeoutMs: 1_000 })
+      const workError = new Error('mine')
+
+      const holding = client.hold('k', { ttlMs: 600_000, waitMs: 30_000 }, async () => {
+        await fixture.server.kill()
+        throw workError
       })
-      const { error } = await settleWithin(held)
-      expectThat(error === mine, `the caller got another error: ${error}`)
+      const { error } = await settleWithin(holding)
+
+      expectThat(error === workError, `the caller got another error: ${error}`)
     },
   },
   {
-    title: 'a second release is harmless',
+    title: 'releasing a lease a second time does not throw',
     naiveError: /the second release threw/,
-    async run(stage) {
-      const lease = await (await stage.connect()).acquire('k')
+    async run(fixture) {
+      const lease = await (await fixture.connect()).acquire('k')
       await lease.release()
+
       const { error } = await settleWithin(lease.release())
+
       expectThat(error === undefined, `the second release threw: ${error}`)
     },
   },

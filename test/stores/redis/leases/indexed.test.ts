@@ -1,4 +1,5 @@
-// Large records: they decide as the protocol does, cost no more than small ones, and stay readable for version 0.2.0.
+// A record with many holders, waiters or ended claims gets indexes, so that a script reads and writes only parts of it.
+// Such a record must follow the protocol, keep the cost of a call flat, and stay readable for version 0.2.0.
 import { readFileSync } from 'node:fs'
 import fc from 'fast-check'
 import { Redis } from 'ioredis'
@@ -18,236 +19,312 @@ import { expectMatchesMemoryStore } from '../../shared/histories.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { backdateRecords, enlargeRecord, isIndexed } from './records.js'
 
-const bench = RedisFixture.forSuite()
+const fixture = RedisFixture.forSuite()
 const SOAK = process.env.HOLDFAST_SOAK === '1'
+/** The first byte of a record that has only its fixed part, as lua/layout.ts defines it. */
+const KIND_NO_TAIL = 0xf1
+/** A wake-up message is this prefix, followed by the claim to wake. */
+const WAKE_UP_PREFIX = '!0 '
+
 const queue = { pollMs: HOUR_MS }
-const names = (what: string, length: number) => Array.from({ length }, (_, i) => `${what} ${i}`)
+const numberedClaims = (label: string, length: number) => Array.from({ length }, (_, i) => `${label} ${i}`)
 
 const setUp = async () => ({
-  store: await bench.createStore(),
-  redis: (await bench.connect()) as unknown as Redis,
+  store: await fixture.createStore(),
+  redis: (await fixture.connect()) as unknown as Redis,
   key: uniqueName(),
 })
 
 type Store = Pick<LeaseStore, 'acquire' | 'renew' | 'release' | 'withdraw' | 'inspect'>
 
-/** Runs the scripts of version 0.2.0. Never write their file anew with a later version. */
-function olderStore(redis: Redis): Store {
+/** A store that runs the scripts of version 0.2.0. Never regenerate their file with a later version. */
+function createOldStore(redis: Redis): Store {
   const scripts = JSON.parse(readFileSync(new URL('./scripts-0.2.0.json', import.meta.url), 'utf8'))
-  const run = (name: string, key: string, ...args: (string | number)[]) =>
+  const runScript = (name: string, key: string, ...args: (string | number)[]) =>
     redis.eval(scripts[name], 1, `holdfast:${key}`, ...args)
+
   return {
-    async acquire(asked) {
-      const { key, claim, holder, ttlMs } = asked
-      const args = [holder, ttlMs, 2 * ttlMs, asked.queue?.pollMs ?? 0, claim, encodeAcquireOptions(asked)]
-      return parseAcquireReply(await run('acquire', key, ...args), key, ttlMs)
+    async acquire(request) {
+      const { key, claim, holder, ttlMs } = request
+      const args = [holder, ttlMs, 2 * ttlMs, request.queue?.pollMs ?? 0, claim, encodeAcquireOptions(request)]
+      return parseAcquireReply(await runScript('acquire', key, ...args), key, ttlMs)
     },
     renew: (leases) =>
       Promise.all(
-        leases.map(async (one) => parseRenewReply(await run('renew', one.key, one.ttlMs, HOUR_MS, one.claim), one)),
+        leases.map(async (lease) =>
+          parseRenewReply(await runScript('renew', lease.key, lease.ttlMs, HOUR_MS, lease.claim), lease),
+        ),
       ),
-    release: async (grant) => parseReleaseReply(await run('release', grant.key, grant.claim), grant),
-    withdraw: async (key, claim) => void (await run('withdraw', key, claim)),
-    inspect: async (key) => parseLeaseRecord(((await run('inspect', key)) as unknown[])[0], key),
+    release: async (grant) => parseReleaseReply(await runScript('release', grant.key, grant.claim), grant),
+    withdraw: async (key, claim) => void (await runScript('withdraw', key, claim)),
+    inspect: async (key) => parseLeaseRecord(((await runScript('inspect', key)) as unknown[])[0], key),
   }
 }
 
-describe('an indexed record', () => {
-  it('a refusal has the time of the soonest expiry, if all holders repeat their acquire in the same batch', async () => {
+describe('indexed records', () => {
+  it('a rejected acquire reports the earliest expiry, even if all holders retry in the same batch', async () => {
     const { store, redis, key } = await setUp()
-    const ask = (claim: string) => store.acquire(makeAcquireRequest(key, claim, { holder: 'one', limit: 2 }))
-    for (const claim of ['a', 'b']) await ask(claim)
+    // Acquires can share a batch only if they have the same holder.
+    const acquire = (claim: string) => store.acquire(makeAcquireRequest(key, claim, { holder: 'one', limit: 2 }))
+    for (const claim of ['a', 'b']) await acquire(claim)
     await enlargeRecord(redis, key)
     expect(await isIndexed(redis, key)).toBe(true)
-    // The first operation goes alone, and the others form a batch.
-    const answers = await Promise.all([acquireOrThrow(store, uniqueName(), 'alone'), ask('a'), ask('b'), ask('c')])
-    expect(answers.at(-1)).toMatchObject({ is: 'held', remainingMs: expect.closeTo(HOUR_MS, -5) })
+
+    // The first operation is sent alone, and the others form a batch.
+    const responses = await Promise.all([
+      acquireOrThrow(store, uniqueName(), 'alone'),
+      acquire('a'),
+      acquire('b'),
+      acquire('c'),
+    ])
+
+    expect(responses.at(-1)).toMatchObject({ is: 'held', remainingMs: expect.closeTo(HOUR_MS, -5) }) // within 50 s
   })
 
-  it('gives the same answers as the memory store in random histories', async () => {
+  it('random histories get the same responses from indexed records and from the memory store', async () => {
     const { store, redis } = await setUp()
-    const large = new Set<string>()
-    const acquire: LeaseStore['acquire'] = async (asked) => {
-      const answer = await store.acquire(asked)
-      if (answer.is === 'granted' && !large.has(asked.key)) await enlargeRecord(redis, asked.key)
-      if (answer.is === 'granted') large.add(asked.key)
-      return answer
+    const enlargedKeys = new Set<string>()
+    const acquireAndEnlarge: LeaseStore['acquire'] = async (request) => {
+      const response = await store.acquire(request)
+      if (response.is === 'granted' && !enlargedKeys.has(request.key)) await enlargeRecord(redis, request.key)
+      if (response.is === 'granted') enlargedKeys.add(request.key)
+      return response
     }
+
     await expectMatchesMemoryStore(
-      { ...store, acquire },
+      { ...store, acquire: acquireAndEnlarge },
       (keys, ms) => backdateRecords(redis, keys, ms),
       SOAK ? 5_000 : 100,
     )
-    expect(await isIndexed(redis, [...large].at(-1) ?? '')).toBe(true)
+
+    expect(await isIndexed(redis, [...enlargedKeys].at(-1) ?? '')).toBe(true)
   })
 
+  // A model-based test: each random operation goes both to Redis and to the pure functions of the protocol.
   it.each([
     ['a lock', [1]],
     ['a semaphore', [40]],
-    ['mixed limits', [20, 20, 20, 30, 1_000, 1_000, 3]],
-  ])('follows the protocol for %s with many claims, and wakes every waiter that has room', async (_, limits) => {
+    ['a key with mixed limits', [20, 20, 20, 30, 1_000, 1_000, 3]],
+  ])('%s with many claims follows the protocol, and wakes every waiter that can be granted', async (_, limits) => {
     const { store, redis, key } = await setUp()
-    const listener = (await bench.connect()) as unknown as Redis
-    const woken = new Set<string>()
-    listener.on('pmessage', (_pattern, _channel, message: string) => woken.add(message.slice('!0 '.length)))
-    await listener.psubscribe('holdfast:*')
+    const subscriber = (await fixture.connect()) as unknown as Redis
+    const wokenClaims = new Set<string>()
+    subscriber.on('pmessage', (_pattern, _channel, message: string) =>
+      wokenClaims.add(message.slice(WAKE_UP_PREFIX.length)),
+    )
+    await subscriber.psubscribe('holdfast:*')
+
     const rules = { nextToken: protocol.counterToken, endedRetentionMs: 60_000 }
-    let [state, nowMs, claims, indexedSteps] = [protocol.emptyKeyState(), 1, 0, 0]
-    const asks = new Map<string, AcquireRequest>()
-    const dice = fc.sample(fc.noBias(fc.tuple(fc.nat(199), fc.nat(9_999))), {
+    let state = protocol.emptyKeyState()
+    let nowMs = 1
+    let claimCount = 0
+    let indexedSteps = 0
+    const requestsByClaim = new Map<string, AcquireRequest>()
+    // The first number of a step chooses the operation, and the second chooses its arguments.
+    const steps = fc.sample(fc.noBias(fc.tuple(fc.nat(199), fc.nat(9_999))), {
       seed: 1,
       numRuns: SOAK ? 30_000 : 1_500,
     })
 
-    async function check<Answer>(step: protocol.KeyTransition<Answer>, answering: Promise<unknown>) {
-      const coarse = (answer: unknown) =>
-        JSON.parse(
-          JSON.stringify(answer ?? null, (name, value) =>
-            name === 'token' ? 0 : name === 'remainingMs' ? Math.round(value / 600_000) : value,
-          ),
-        )
-      state = step.state
-      expect(coarse(await answering)).toEqual(coarse(step.answer))
-      if (step.wake?.some((claim) => claim !== '' && !woken.has(claim))) await listener.ping()
-      expect(step.wake?.filter((claim) => claim !== '' && !woken.has(claim)) ?? []).toEqual([])
-    }
-    const acquire = (asked: AcquireRequest) => check(protocol.acquire(state, asked, nowMs, rules), store.acquire(asked))
+    /** Ignores tokens, since the model uses a counter, and rounds times to 10 minutes, since its clock stands still. */
+    const normalize = (response: unknown) =>
+      JSON.parse(
+        JSON.stringify(response ?? null, (name, value) =>
+          name === 'token' ? 0 : name === 'remainingMs' ? Math.round(value / 600_000) : value,
+        ),
+      )
 
-    for (const [i, [kind, n]] of dice.entries()) {
-      const pick = <T>(list: readonly T[]) => list[n % list.length]
-      const holder = pick(state.shared)?.claim ?? (state.claim || 'nobody')
-      const ttlMs = (1 + (n % 3)) * HOUR_MS
-      // Operations of one turn share a batch.
-      const together = (claim: string, limit = 1) =>
-        acquire(makeAcquireRequest(key, claim, { holder: 'one', limit, queue }))
-      if (kind < 4) {
-        for (const claim of names(`${i} together`, 5))
-          asks.set(claim, makeAcquireRequest(key, claim, { limit: pick(limits), queue }))
-        await Promise.all(names(`${i} together`, 5).map((claim) => together(claim, pick(limits))))
-      } else if (kind < 10) {
+    /** Advances the model, and expects the same response and the model's wake-ups from Redis. */
+    async function expectTransition<Answer>(transition: protocol.KeyTransition<Answer>, response: Promise<unknown>) {
+      state = transition.state
+      expect(normalize(await response)).toEqual(normalize(transition.answer))
+
+      // The empty claim stands for all watchers of the key.
+      const findMissingWakeUps = () => transition.wake?.filter((claim) => claim !== '' && !wokenClaims.has(claim)) ?? []
+      // The reply to a PING arrives after all messages that were published before it.
+      if (findMissingWakeUps().length > 0) await subscriber.ping()
+      expect(findMissingWakeUps()).toEqual([])
+    }
+    const acquire = (request: AcquireRequest) =>
+      expectTransition(protocol.acquire(state, request, nowMs, rules), store.acquire(request))
+    /** Concurrent acquires share a batch if they have the same holder. */
+    const acquireInBatch = (claim: string, limit = 1) =>
+      acquire(makeAcquireRequest(key, claim, { holder: 'one', limit, queue }))
+    const release = (claim: string) =>
+      expectTransition(protocol.release(state, claim, nowMs), store.release(makeGrant(key, claim)))
+
+    for (const [i, [operationRoll, argumentRoll]] of steps.entries()) {
+      const pick = <T>(list: readonly T[]) => list[argumentRoll % list.length]
+      const holdingClaim = pick(state.shared)?.claim ?? (state.claim || 'nobody')
+      const ttlMs = (1 + (argumentRoll % 3)) * HOUR_MS
+
+      if (operationRoll < 4) {
+        // Five new claims arrive in one batch.
+        const claims = numberedClaims(`${i} together`, 5)
+        for (const claim of claims)
+          requestsByClaim.set(claim, makeAcquireRequest(key, claim, { limit: pick(limits), queue }))
+        await Promise.all(claims.map((claim) => acquireInBatch(claim, pick(limits))))
+      } else if (operationRoll < 10) {
+        // The first eight waiters poll in one batch, in reverse order.
         await Promise.all(
           state.queue
             .slice(0, 8)
             .reverse()
-            .map(({ claim, limit }) => together(claim, limit)),
+            .map(({ claim, limit }) => acquireInBatch(claim, limit)),
         )
-      } else if (kind < 14) {
-        const release = (claim: string) =>
-          check(protocol.release(state, claim, nowMs), store.release(makeGrant(key, claim)))
-        await Promise.all(state.shared.slice(n % 3, 6).map(({ claim }) => release(claim)))
-      } else if (kind < 70) {
-        const claim = `claim ${++claims}`
-        const meta = n % 50 === 0 ? 'x'.repeat(n % 3_000) : null
-        asks.set(claim, makeAcquireRequest(key, claim, { limit: pick(limits), ttlMs, meta, queue }))
-        await acquire(asks.get(claim) as AcquireRequest)
-      } else if (kind < 125) {
-        const waiter = pick(kind < 115 ? state.queue.slice(0, 3) : state.queue)
-        await acquire(asks.get(waiter?.claim ?? '') ?? makeAcquireRequest(key, 'nobody'))
-      } else if (kind < 170) {
-        await check(protocol.release(state, holder, nowMs), store.release(makeGrant(key, holder)))
-      } else if (kind < 185) {
-        const renewing = store.renew([{ key, claim: holder, ttlMs }]).then(([outcome]) => outcome)
-        await check(protocol.renew(state, { claim: holder, ttlMs }, nowMs), renewing)
-      } else if (kind < 199) {
-        const claim = pick(state.queue)?.claim ?? holder
-        await check(protocol.withdraw(state, claim, nowMs, rules), store.withdraw(key, claim))
+      } else if (operationRoll < 14) {
+        // Several holders release in one batch.
+        await Promise.all(state.shared.slice(argumentRoll % 3, 6).map(({ claim }) => release(claim)))
+      } else if (operationRoll < 70) {
+        // A new claim arrives, occasionally with a long meta.
+        const claim = `claim ${++claimCount}`
+        const meta = argumentRoll % 50 === 0 ? 'x'.repeat(argumentRoll % 3_000) : null
+        requestsByClaim.set(claim, makeAcquireRequest(key, claim, { limit: pick(limits), ttlMs, meta, queue }))
+        await acquire(requestsByClaim.get(claim) as AcquireRequest)
+      } else if (operationRoll < 125) {
+        // A waiter polls, usually one of the first three.
+        const waiter = pick(operationRoll < 115 ? state.queue.slice(0, 3) : state.queue)
+        await acquire(requestsByClaim.get(waiter?.claim ?? '') ?? makeAcquireRequest(key, 'nobody'))
+      } else if (operationRoll < 170) {
+        await release(holdingClaim)
+      } else if (operationRoll < 185) {
+        const renewing = store.renew([{ key, claim: holdingClaim, ttlMs }]).then(([outcome]) => outcome)
+        await expectTransition(protocol.renew(state, { claim: holdingClaim, ttlMs }, nowMs), renewing)
+      } else if (operationRoll < 199) {
+        const claim = pick(state.queue)?.claim ?? holdingClaim
+        await expectTransition(protocol.withdraw(state, claim, nowMs, rules), store.withdraw(key, claim))
       } else {
+        // 70 minutes pass, so the leases with the shortest TTL expire.
         nowMs += 70 * 60_000
         await backdateRecords(redis, [key], 70 * 60_000)
       }
+
       if (i % 50 === 0 && (await isIndexed(redis, key))) indexedSteps += 50
     }
-    expect(indexedSteps).toBeGreaterThan(dice.length / 2)
+
+    // The comparison proves little unless the record was indexed most of the time.
+    expect(indexedSteps).toBeGreaterThan(steps.length / 2)
   })
 
-  it('becomes plain again when its entries are gone, and Redis keeps it for its longest lease', async () => {
+  it('an indexed record is kept for its longest lease, and loses its indexes when all leases are released', async () => {
     const { store, redis, key } = await setUp()
-    for (const claim of names('claim', 60)) await acquireOrThrow(store, key, claim, { limit: 100, ttlMs: 600_000 })
+    const claims = numberedClaims('claim', 60)
+    for (const claim of claims) await acquireOrThrow(store, key, claim, { limit: 100, ttlMs: 600_000 })
+
     await store.renew([{ key, claim: 'claim 7', ttlMs: 5 * HOUR_MS }])
     expect(await isIndexed(redis, key)).toBe(true)
     expect(await redis.pttl(store.prefix + key)).toBeGreaterThan(5 * HOUR_MS)
-    for (const claim of names('claim', 60)) await store.release(makeGrant(key, claim))
-    expect((await redis.getBuffer(store.prefix + key))?.[0]).toBe(0xf1)
+
+    for (const claim of claims) await store.release(makeGrant(key, claim))
+    expect((await redis.getBuffer(store.prefix + key))?.[0]).toBe(KIND_NO_TAIL)
   })
 
-  it('works for a user without the right to GETRANGE', async () => {
+  it('a user who may not run GETRANGE can use both indexed and plain records', async () => {
     const { store, redis, key } = await setUp()
-    await redisCli(bench.port, 'acl', 'setuser', 'older', 'on', '>pw', '~*', '&*', '+@all', '-getrange')
-    const client = new Redis({ port: bench.port, username: 'older', password: 'pw' })
-    bench.closeAfterSuite({ close: () => client.disconnect() })
-    const limited = bench.closeAfterSuite(redisStore(client))
-    for (const claim of names('first', 50)) await acquireOrThrow(store, key, claim, { limit: 70 })
+    await redisCli(fixture.port, 'acl', 'setuser', 'older', 'on', '>pw', '~*', '&*', '+@all', '-getrange')
+    const client = new Redis({ port: fixture.port, username: 'older', password: 'pw' })
+    fixture.closeAfterSuite({ close: () => client.disconnect() })
+    const restrictedStore = fixture.closeAfterSuite(redisStore(client))
+    for (const claim of numberedClaims('first', 50)) await acquireOrThrow(store, key, claim, { limit: 70 })
     expect(await isIndexed(redis, key)).toBe(true)
-    for (const claim of names('second', 20)) await acquireOrThrow(limited, key, claim, { limit: 70 })
-    expect(await limited.acquire(makeAcquireRequest(key, 'next', { limit: 70 }))).toMatchObject({ because: 'held' })
-    await acquireOrThrow(limited, `${key} lock`, 'a')
-    expect(await limited.release(makeGrant(`${key} lock`, 'a'))).toEqual({ is: 'released' })
+
+    for (const claim of numberedClaims('second', 20)) await acquireOrThrow(restrictedStore, key, claim, { limit: 70 })
+    expect(await restrictedStore.acquire(makeAcquireRequest(key, 'next', { limit: 70 }))).toMatchObject({
+      because: 'held',
+    })
+
+    const plainKey = `${key} lock`
+    await acquireOrThrow(restrictedStore, plainKey, 'a')
+    expect(await restrictedStore.release(makeGrant(plainKey, 'a'))).toEqual({ is: 'released' })
   })
 
-  it.each([1, 16, 100])('is shared with version 0.2.0, in the order of the queue: limit %i', async (limit) => {
-    const { store, redis, key } = await setUp()
-    const older = olderStore(redis)
-    const ask = (by: Store, claim: string) => by.acquire(makeAcquireRequest(key, claim, { limit, queue }))
-    const claims = names('claim', limit + 60)
-    for (const claim of claims) await ask(store, claim)
-    for (const [i, next] of claims.slice(limit, limit + 12).entries()) {
-      // Each call of the older version meets an indexed record with gaps.
-      const reindexed = async () => {
-        for (let n = 0; n < 10; n++) await store.withdraw(key, `gave up ${n}`)
+  it.each([1, 16, 100])(
+    'version 0.2.0 shares an indexed record, and keeps the queue order: limit %i',
+    async (limit) => {
+      const { store, redis, key } = await setUp()
+      const oldStore = createOldStore(redis)
+      const acquire = (via: Store, claim: string) => via.acquire(makeAcquireRequest(key, claim, { limit, queue }))
+      const claims = numberedClaims('claim', limit + 60)
+      for (const claim of claims) await acquire(store, claim)
+
+      /**
+       * The old version drops the indexes whenever it writes, and the current one rebuilds them after a few writes. So
+       * each call of the old version finds an indexed record with gaps.
+       */
+      const reindexForOldStore = async () => {
+        for (let i = 0; i < 10; i++) await store.withdraw(key, `gave up ${i}`)
         expect(await isIndexed(redis, key)).toBe(true)
-        return older
+        return oldStore
       }
-      const by = async (turn: number) => ((i + turn) % 3 === 0 ? store : await reindexed())
-      const ending = claims[i] as string
-      expect(await ask(await by(0), next)).toMatchObject({ because: 'held' })
-      expect(await ask(await by(1), 'gave up 3')).toMatchObject({ because: 'ended' })
-      expect(await (await by(2)).renew([{ key, claim: ending, ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-      expect(await (await by(0)).release(makeGrant(key, ending))).toEqual({ is: 'released' })
-      expect(await ask(await by(1), claims[limit + i + 1] as string)).toMatchObject({ is: 'held' })
-      expect(await ask(await by(2), next)).toMatchObject({ is: 'granted' })
-      const record = await (await by(0)).inspect(key)
-      expect((record?.holders ?? [record]).map((one) => one?.claim)).toEqual(claims.slice(i + 1, limit + i + 1))
-      expect(record?.waiters.map(({ holder }) => holder)).toEqual(
-        claims.slice(limit + i + 1).map((c) => `holder of ${c}`),
-      )
-    }
-  })
+
+      // In each round, the oldest holder releases, and only the first waiter may take its place.
+      for (const [round, firstWaiter] of claims.slice(limit, limit + 12).entries()) {
+        // Rotates the versions, so that each call below uses the current version in one round out of three.
+        const pickStore = async (offset: number) => ((round + offset) % 3 === 0 ? store : await reindexForOldStore())
+        const oldestHolder = claims[round] as string
+        const secondWaiter = claims[limit + round + 1] as string
+
+        expect(await acquire(await pickStore(0), firstWaiter)).toMatchObject({ because: 'held' })
+        expect(await acquire(await pickStore(1), 'gave up 3')).toMatchObject({ because: 'ended' })
+        expect(await (await pickStore(2)).renew([{ key, claim: oldestHolder, ttlMs: HOUR_MS }])).toMatchObject([
+          { is: 'renewed' },
+        ])
+
+        expect(await (await pickStore(0)).release(makeGrant(key, oldestHolder))).toEqual({ is: 'released' })
+        expect(await acquire(await pickStore(1), secondWaiter)).toMatchObject({ is: 'held' })
+        expect(await acquire(await pickStore(2), firstWaiter)).toMatchObject({ is: 'granted' })
+
+        const record = await (await pickStore(0)).inspect(key)
+        const holders = record?.holders ?? [record] // a lock has no list of holders
+        expect(holders.map((holder) => holder?.claim)).toEqual(claims.slice(round + 1, limit + round + 1))
+        expect(record?.waiters.map(({ holder }) => holder)).toEqual(
+          claims.slice(limit + round + 1).map((claim) => `holder of ${claim}`),
+        )
+      }
+    },
+  )
 })
 
 describe('the cost of a call', () => {
-  /** The least µs that Redis spends on a round, in several series. Other processes can only add to a series. */
-  async function costOf(round: () => Promise<unknown>): Promise<number> {
-    const redis = (await bench.connect()) as unknown as Redis
-    const costs: number[] = []
+  /** The µs that Redis spends in scripts for five rounds. Other processes only add time, so the best series counts. */
+  async function measureScriptTimeUs(runRound: () => Promise<unknown>): Promise<number> {
+    const redis = (await fixture.connect()) as unknown as Redis
+    const timesUs: number[] = []
     for (let series = 0; series < 9; series++) {
       await redis.config('RESETSTAT')
-      for (let i = 0; i < 5; i++) await round()
-      costs.push(Number(/cmdstat_evalsha:calls=\d+,usec=(\d+)/.exec(await redis.info('commandstats'))?.[1]))
+      for (let i = 0; i < 5; i++) await runRound()
+      timesUs.push(Number(/cmdstat_evalsha:calls=\d+,usec=(\d+)/.exec(await redis.info('commandstats'))?.[1]))
     }
-    return Math.min(...costs)
+    return Math.min(...timesUs)
   }
 
   it.each([
-    ['holders', (n: number) => ({ limit: n, waiters: 1, ended: 0 })],
-    ['waiters', (n: number) => ({ limit: 1, waiters: n, ended: 0 })],
-    ['ended claims', (n: number) => ({ limit: 1, waiters: 1, ended: n })],
-  ])('is about the same with 1,000 %s as with 50', async (_, sceneOf) => {
-    const store = await bench.createStore()
-    async function cost({ limit, waiters, ended }: ReturnType<typeof sceneOf>) {
+    ['holders', (count: number) => ({ limit: count, waiters: 1, ended: 0 })],
+    ['waiters', (count: number) => ({ limit: 1, waiters: count, ended: 0 })],
+    ['ended claims', (count: number) => ({ limit: 1, waiters: 1, ended: count })],
+  ])('with 1,000 %s, calls take Redis less than four times as long as with 50', async (_, makeListSizes) => {
+    const store = await fixture.createStore()
+
+    async function measureCostUs({ limit, waiters, ended }: ReturnType<typeof makeListSizes>) {
       const key = uniqueName()
-      const ask = (n: number) =>
-        store.acquire(makeAcquireRequest(key, `claim ${n}`, { limit, queue, holder: 'this process' }))
-      await Promise.all(Array.from({ length: limit + waiters }, (_, n) => ask(n)))
-      await Promise.all(names('gave up', ended).map((claim) => store.withdraw(key, claim)))
-      let oldest = 0
-      return costOf(async () => {
-        await ask(oldest + limit + waiters)
-        await store.renew([{ key, claim: `claim ${oldest}`, ttlMs: HOUR_MS }])
-        await store.release(makeGrant(key, `claim ${oldest}`))
-        expect(await ask(oldest++ + limit)).toMatchObject({ is: 'granted' })
+      const acquire = (claimNumber: number) =>
+        store.acquire(makeAcquireRequest(key, `claim ${claimNumber}`, { limit, queue, holder: 'this process' }))
+      await Promise.all(Array.from({ length: limit + waiters }, (_, i) => acquire(i)))
+      await Promise.all(numberedClaims('gave up', ended).map((claim) => store.withdraw(key, claim)))
+
+      // In a round, a new claim joins the queue, the oldest holder renews and releases, and the first waiter follows.
+      let oldestHolder = 0
+      return measureScriptTimeUs(async () => {
+        await acquire(oldestHolder + limit + waiters)
+        await store.renew([{ key, claim: `claim ${oldestHolder}`, ttlMs: HOUR_MS }])
+        await store.release(makeGrant(key, `claim ${oldestHolder}`))
+        expect(await acquire(oldestHolder++ + limit)).toMatchObject({ is: 'granted' })
       })
     }
-    const few = await cost(sceneOf(50))
-    expect(await cost(sceneOf(1_000))).toBeLessThan(4 * few)
+
+    const smallCostUs = await measureCostUs(makeListSizes(50))
+    const largeCostUs = await measureCostUs(makeListSizes(1_000))
+
+    expect(largeCostUs).toBeLessThan(4 * smallCostUs)
   })
 })

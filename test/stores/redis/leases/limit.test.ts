@@ -1,4 +1,5 @@
-// Several holders of one key: how Redis stores them, and that its scripts decide as the protocol does.
+// With `limit`, several claims hold one key as a semaphore. These tests cover how Redis stores the holders, and that
+// the Lua scripts decide as the protocol does.
 import type { Redis } from 'ioredis'
 import { describe, expect, it } from 'vitest'
 import { redisFence } from '../../../../src/stores/redis/index.js'
@@ -6,53 +7,70 @@ import { expectMatchesMemoryStore } from '../../shared/histories.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { backdateRecords } from './records.js'
 
+// The first byte of a record, as lua/layout.ts defines it. Versions without `limit` reject KIND_SHARED.
+const KIND_NO_TAIL = 0xf1
+const KIND_TAIL = 0xf2
+const KIND_SHARED = 0xf3
+
 describe('limit in Redis', () => {
-  const bench = RedisFixture.forSuite()
-  const setUp = async (options = {}) => ({
-    store: await bench.createStore(options),
-    redis: (await bench.connect()) as unknown as Redis,
+  const fixture = RedisFixture.forSuite()
+  const setUp = async (storeOptions = {}) => ({
+    store: await fixture.createStore(storeOptions),
+    redis: (await fixture.connect()) as unknown as Redis,
     key: uniqueName(),
   })
 
-  it('random histories, with and without limits, get the same answers as from the memory store', async () => {
+  it('random histories, with and without limits, get the same responses from Redis and the memory store', async () => {
     const { store, redis } = await setUp()
-    const passes = (keys: readonly string[], ms: number) => backdateRecords(redis, keys, ms)
-    await expectMatchesMemoryStore(store, passes, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
+    const advanceTime = (keys: readonly string[], ms: number) => backdateRecords(redis, keys, ms)
+
+    await expectMatchesMemoryStore(store, advanceTime, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
   })
 
-  it('a record has the format that older versions refuse only while it has shared holders', async () => {
+  it('a record uses the format that older versions reject only while it has semaphore holders', async () => {
     const { store, redis, key } = await setUp()
-    const format = async () => (await redis.getBuffer(store.prefix + key))?.[0]
+    const readKind = async () => (await redis.getBuffer(store.prefix + key))?.[0]
+
     await acquireOrThrow(store, key, 'a', { limit: 1 })
-    expect(await format()).toBe(0xf1)
+    expect(await readKind()).toBe(KIND_NO_TAIL)
+
     await store.acquire(makeAcquireRequest(key, 'b', { limit: 2, queue: { pollMs: HOUR_MS } }))
-    expect(await format()).toBe(0xf2)
+    expect(await readKind()).toBe(KIND_TAIL) // b is only waiting
+
     await store.release(makeGrant(key, 'a'))
     await acquireOrThrow(store, key, 'b', { limit: 2 })
-    expect(await format()).toBe(0xf3)
+    expect(await readKind()).toBe(KIND_SHARED)
+
     await store.release(makeGrant(key, 'b'))
-    expect(await format()).toBe(0xf1)
+    expect(await readKind()).toBe(KIND_NO_TAIL)
   })
 
-  it('Redis keeps the record for the longest lease, although a later holder has a short one', async () => {
+  it('Redis keeps the record for its longest lease, even if a later holder has a short TTL', async () => {
     const { store, redis, key } = await setUp({ retentionMs: 0 })
-    await acquireOrThrow(store, key, 'long', { limit: 2 })
+
+    await acquireOrThrow(store, key, 'long', { limit: 2 }) // for an hour
     await acquireOrThrow(store, key, 'short', { limit: 2, ttlMs: 10 })
+
     expect(await redis.pttl(store.prefix + key)).toBeGreaterThan(HOUR_MS / 2)
   })
 
-  it('1,000 claims hold a key, the next is refused, and a forced revocation ends them all', async () => {
+  it('a semaphore admits 1,000 holders and rejects the next, and a forced revocation removes them all', async () => {
     const { store, key } = await setUp()
     const claims = Array.from({ length: 1_000 }, (_, i) => `claim ${i}`)
+
     for (const claim of claims) await acquireOrThrow(store, key, claim, { limit: 1_000 })
     expect(await store.acquire(makeAcquireRequest(key, 'next', { limit: 1_000 }))).toMatchObject({ because: 'held' })
-    expect((await store.revoke(key, { force: true }))?.holders?.map(({ claim }) => claim)).toEqual(claims)
+
+    const revoked = await store.revoke(key, { force: true })
+    expect(revoked?.holders?.map(({ claim }) => claim)).toEqual(claims)
     expect(await store.acquire(makeAcquireRequest(key, 'alone'))).toMatchObject({ is: 'granted' })
   })
 
-  it('the fence refuses a grant with a limit, and writes nothing', async () => {
+  it('the fence rejects a grant with a limit, and writes nothing', async () => {
     const { redis, key } = await setUp()
-    await expect(redisFence(redis).set({ ...makeGrant(key, 'a'), limit: 2 }, key, 'x')).rejects.toThrow(/grant\.limit/)
+    const semaphoreGrant = { ...makeGrant(key, 'a'), limit: 2 }
+
+    await expect(redisFence(redis).set(semaphoreGrant, key, 'x')).rejects.toThrow(/grant\.limit/)
     expect(await redis.exists(key)).toBe(0)
   })
 })

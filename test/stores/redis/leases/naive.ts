@@ -1,5 +1,5 @@
-// A lock on Redis as people write it themselves: SET NX PX, compare-and-delete in a script, and a timer that renews it.
-// Comments name the mistakes for which the cases fail it.
+// A typical home-made Redis lock: SET NX PX, a compare-and-delete script, and a renewal timer. cases.test.ts expects it
+// to fail every case, which proves that the cases detect their pitfalls. Its deliberate mistakes are marked "Flaw".
 import { randomUUID } from 'node:crypto'
 import { Cluster, Redis } from 'ioredis'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -11,8 +11,8 @@ redis.call('DEL', KEYS[1])
 redis.call('PUBLISH', 'released:' .. KEYS[1], '')
 return 1`
 
-// The lock and the queue are two keys, which may be in different slots of a Cluster.
-const IN_QUEUE = `
+// Flaw: the lock and the queue are two keys, which may be in different slots of a Cluster.
+const ACQUIRE_IN_QUEUE = `
 local place = redis.call('LPOS', KEYS[2], ARGV[1])
 if not place then redis.call('RPUSH', KEYS[2], ARGV[1]) end
 if redis.call('LINDEX', KEYS[2], 0) ~= ARGV[1] then return 0 end
@@ -21,45 +21,48 @@ redis.call('LPOP', KEYS[2])
 return 1`
 
 /**
- * With a shorter timeout its first command can time out on a busy machine, and it would fail for another reason than
- * that of the case.
+ * With a shorter timeout, the client's first command can time out on a busy machine. The case would then fail for the
+ * wrong reason.
  */
-const TIMEOUT_MS_MIN = 1_000
+const COMMAND_TIMEOUT_MS_MIN = 1_000
 
 const sleep = (ms: number) => new Promise<void>((resolve) => void setTimeout(resolve, ms))
 
 class NaiveLocks implements CaseClient {
   readonly #redis: Redis | Cluster
-  readonly #listener: () => Redis
-  readonly #sha: Promise<string>
-  #listening: Redis | undefined
+  readonly #createSubscriber: () => Redis
+  readonly #releaseSha: Promise<string>
+  #subscriber: Redis | undefined
 
-  constructor(redis: Redis | Cluster, listener: () => Redis) {
+  constructor(redis: Redis | Cluster, createSubscriber: () => Redis) {
     this.#redis = redis
-    this.#listener = listener
-    // Loaded once, when the application starts.
-    this.#sha = redis.script('LOAD', COMPARE_AND_DELETE) as Promise<string>
-    this.#sha.catch(() => {})
+    this.#createSubscriber = createSubscriber
+    // Flaw: the script is loaded only once, when the application starts.
+    this.#releaseSha = redis.script('LOAD', COMPARE_AND_DELETE) as Promise<string>
+    this.#releaseSha.catch(() => {})
   }
 
   async acquire(key: string, options: CaseOptions = {}): Promise<CaseLease> {
     const { ttlMs = 30_000, waitMs = 10_000, wait = 'by polling' } = options
-    const until = Date.now() + waitMs
-    const name = `lock:${key}`
-    const mine = randomUUID()
+    const deadlineMs = Date.now() + waitMs
+    const redisKey = `lock:${key}`
+    const queueId = randomUUID()
+
     do {
-      const value = wait === 'in a queue' ? mine : randomUUID() // new for each attempt: after a lost reply its own lock is in the way
+      // Flaw: each attempt has a new value, so after a lost reply the client is blocked by its own lock.
+      const value = wait === 'in a queue' ? queueId : randomUUID()
       try {
-        if (await this.#take(name, value, ttlMs, wait)) {
-          const token = await this.#redis.incr(`${name}:token`) // a counter that goes with the data
-          return new NaiveLock(this.#redis, await this.#sha, { key, name, value, token, ttlMs }, options)
+        if (await this.#tryLock(redisKey, value, ttlMs, wait)) {
+          const token = await this.#redis.incr(`${redisKey}:token`) // Flaw: the counter is lost with the data.
+          return new NaiveLock(this.#redis, await this.#releaseSha, { key, redisKey, value, token, ttlMs }, options)
         }
       } catch (error) {
         if (String(error).includes('CROSSSLOT')) throw error
-        // Any other error is treated like a lock that another client holds.
+        // Flaw: any other error is treated like a lock that another client holds.
       }
-      if (Date.now() < until) await (wait === 'for a message' ? this.#message(name) : sleep(10))
-    } while (Date.now() < until) // a client that gives up stays in the queue
+      if (Date.now() < deadlineMs) await (wait === 'for a message' ? this.#waitForRelease(redisKey) : sleep(10))
+    } while (Date.now() < deadlineMs) // Flaw: a client that gives up stays in the queue.
+
     throw new Error(`"${key}" is locked by another`)
   }
 
@@ -68,32 +71,34 @@ class NaiveLocks implements CaseClient {
     try {
       return await work(lock)
     } finally {
-      await lock.release() // an error here replaces the value or the error of the work
+      await lock.release() // Flaw: an error here replaces the work's result or error.
     }
   }
 
   close(): void {
     this.#redis.disconnect()
-    this.#listening?.disconnect()
+    this.#subscriber?.disconnect()
   }
 
-  async #take(name: string, value: string, ttlMs: number, wait: CaseOptions['wait']): Promise<boolean> {
-    if (wait === 'in a queue') return (await this.#redis.eval(IN_QUEUE, 2, name, `${name}:line`, value, ttlMs)) === 1
-    return (await this.#redis.set(name, value, 'PX', ttlMs, 'NX')) === 'OK'
+  async #tryLock(redisKey: string, value: string, ttlMs: number, wait: CaseOptions['wait']): Promise<boolean> {
+    if (wait === 'in a queue')
+      return (await this.#redis.eval(ACQUIRE_IN_QUEUE, 2, redisKey, `${redisKey}:line`, value, ttlMs)) === 1
+    return (await this.#redis.set(redisKey, value, 'PX', ttlMs, 'NX')) === 'OK'
   }
 
   /**
-   * Sleeps until the message of the release, or for as long as the lock may last. It was looked at before it is
-   * listened for.
+   * Sleeps until a release is published, or until the lock's TTL has passed. Flaw: it checks the lock before it
+   * subscribes, so it misses a release in between.
    */
-  async #message(name: string): Promise<void> {
-    const ttlMs = await this.#redis.pttl(name)
-    this.#listening ??= this.#listener()
-    const listener = this.#listening
-    await listener.subscribe(`released:${name}`)
+  async #waitForRelease(redisKey: string): Promise<void> {
+    const ttlMs = await this.#redis.pttl(redisKey)
+    this.#subscriber ??= this.#createSubscriber()
+    const subscriber = this.#subscriber
+    await subscriber.subscribe(`released:${redisKey}`)
+
     await new Promise<void>((resolve) => {
       const timer = setTimeout(resolve, Math.max(0, ttlMs))
-      listener.once('message', () => {
+      subscriber.once('message', () => {
         clearTimeout(timer)
         resolve()
       })
@@ -101,9 +106,9 @@ class NaiveLocks implements CaseClient {
   }
 }
 
-interface Taken {
+interface LockDetails {
   readonly key: string
-  readonly name: string
+  readonly redisKey: string
   readonly value: string
   readonly token: number
   readonly ttlMs: number
@@ -112,28 +117,33 @@ interface Taken {
 class NaiveLock implements CaseLease {
   held = true
   readonly #redis: Redis | Cluster
-  readonly #sha: string
-  readonly #taken: Taken
+  readonly #releaseSha: string
+  readonly #details: LockDetails
   readonly #controller = new AbortController()
   readonly #renewEveryMs: number
   #timer: ReturnType<typeof setTimeout> | undefined
-  #expiresAt: number
+  #expiresAtMs: number
 
-  constructor(redis: Redis | Cluster, sha: string, taken: Taken, { renew = true, renewEveryMs }: CaseOptions) {
+  constructor(
+    redis: Redis | Cluster,
+    releaseSha: string,
+    details: LockDetails,
+    { renew = true, renewEveryMs }: CaseOptions,
+  ) {
     this.#redis = redis
-    this.#sha = sha
-    this.#taken = taken
-    this.#renewEveryMs = renewEveryMs ?? taken.ttlMs / 2
-    this.#expiresAt = Date.now() + taken.ttlMs // counted from the reply
-    if (renew) this.#arm()
+    this.#releaseSha = releaseSha
+    this.#details = details
+    this.#renewEveryMs = renewEveryMs ?? details.ttlMs / 2
+    this.#expiresAtMs = Date.now() + details.ttlMs // Flaw: the TTL is counted from the reply.
+    if (renew) this.#scheduleRenewal()
   }
 
   get token(): number {
-    return this.#taken.token
+    return this.#details.token
   }
 
   get remainingMs(): number {
-    return this.#expiresAt - Date.now()
+    return this.#expiresAtMs - Date.now()
   }
 
   get signal(): AbortSignal {
@@ -142,11 +152,12 @@ class NaiveLock implements CaseLease {
 
   async renew(): Promise<void> {
     try {
-      // Renews the lock without comparing its owner.
-      if ((await this.#redis.pexpire(this.#taken.name, this.#taken.ttlMs)) !== 1) throw new Error('the lock is gone')
-      this.#expiresAt = Date.now() + this.#taken.ttlMs
+      // Flaw: it renews the lock without checking its owner.
+      if ((await this.#redis.pexpire(this.#details.redisKey, this.#details.ttlMs)) !== 1)
+        throw new Error('the lock is gone')
+      this.#expiresAtMs = Date.now() + this.#details.ttlMs
     } catch (error) {
-      // Any error counts as a loss.
+      // Flaw: any error counts as a loss.
       this.held = false
       this.#controller.abort(error)
       throw error
@@ -155,42 +166,42 @@ class NaiveLock implements CaseLease {
 
   async release(): Promise<void> {
     clearTimeout(this.#timer)
-    const freed = await this.#redis.evalsha(this.#sha, 1, this.#taken.name, this.#taken.value)
-    if (freed !== 1) throw new Error('the lock has expired')
+    const deletedCount = await this.#redis.evalsha(this.#releaseSha, 1, this.#details.redisKey, this.#details.value)
+    if (deletedCount !== 1) throw new Error('the lock has expired')
     this.held = false
   }
 
-  /** The answer to a renewal schedules the next one, although it may come after the release. */
-  #arm(): void {
+  /** Flaw: the reply to a renewal schedules the next renewal, even if it arrives after the release. */
+  #scheduleRenewal(): void {
     this.#timer = setTimeout(() => {
       this.renew().then(
-        () => this.#arm(),
+        () => this.#scheduleRenewal(),
         () => {},
       )
     }, this.#renewEveryMs)
   }
 }
 
-const quiet = <R extends Redis | Cluster>(redis: R): R => redis.on('error', () => {}) as R
+const ignoreErrors = <R extends Redis | Cluster>(redis: R): R => redis.on('error', () => {}) as R
 
 export const naiveLibrary: LockLibrary = {
   name: 'a naive client',
   waitLimitMs: 5_000,
   redisKey: (key) => `lock:${key}`,
   async connect({ port, listenPort = port, callTimeoutMs }) {
-    const commandTimeout = Math.max(callTimeoutMs ?? 0, TIMEOUT_MS_MIN)
+    const commandTimeout = Math.max(callTimeoutMs ?? 0, COMMAND_TIMEOUT_MS_MIN)
     const options = { port, ...(callTimeoutMs === undefined ? {} : { commandTimeout }) }
-    const redis = quiet(new Redis(options))
+    const redis = ignoreErrors(new Redis(options))
     await waitUntil('the connection', () => redis.status === 'ready') // a command sent before that could time out
-    return new NaiveLocks(redis, () => quiet(new Redis({ port: listenPort })))
+    return new NaiveLocks(redis, () => ignoreErrors(new Redis({ port: listenPort })))
   },
   async connectCluster({ ports }) {
-    const cluster = quiet(new Cluster(ports.map((port) => ({ host: '127.0.0.1', port }))))
+    const cluster = ignoreErrors(new Cluster(ports.map((port) => ({ host: '127.0.0.1', port }))))
     await waitUntil('the cluster', () => cluster.status === 'ready')
-    return new NaiveLocks(cluster, () => quiet(new Redis({ port: ports[0] ?? 0 })))
+    return new NaiveLocks(cluster, () => ignoreErrors(new Redis({ port: ports[0] ?? 0 })))
   },
   async inspect({ port }, key) {
-    const redis = quiet(new Redis({ port }))
+    const redis = ignoreErrors(new Redis({ port }))
     const remainingMs = await redis.pttl(`lock:${key}`)
     redis.disconnect()
     return { held: remainingMs > 0, remainingMs }

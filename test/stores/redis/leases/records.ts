@@ -1,10 +1,15 @@
-// Changes stored records in ways that the store cannot. All keys have the default prefix.
+// Helpers that edit and examine lease records directly in Redis, in ways that the store cannot. They assume the default
+// prefix.
 import type { Redis } from 'ioredis'
 import { LAYOUT } from '../../../../src/stores/redis/leases/lua/layout.js'
 import { RECORD } from '../../../../src/stores/redis/leases/lua/record.js'
 import { withConstantsInlined } from '../../../../src/stores/redis/leases/lua/render.js'
 
-async function change(redis: Redis, keys: readonly string[], lua: string): Promise<void> {
+/** The first byte of an indexed tail: `ARRAY_TAG` in the store's scripts. */
+const INDEXED_TAIL_TAG = 0xdd
+
+/** Decodes each record with the store's own Lua, runs `lua` on its `state`, and writes it back. */
+async function editRecords(redis: Redis, keys: readonly string[], lua: string): Promise<void> {
   const script = `local nowUs, retentionMs = redis.call('TIME')[1] * 1000000, 86400000
 ${LAYOUT}${RECORD}
 for _, key in ipairs(KEYS) do
@@ -16,9 +21,9 @@ end`
   await redis.eval(withConstantsInlined(script), keys.length, ...keys.map((key) => `holdfast:${key}`))
 }
 
-/** Moves all instants in the records back, since the clock of the server cannot be moved forward. */
+/** Simulates that `ms` have passed by moving all timestamps back, since the server's clock cannot be moved forward. */
 export const backdateRecords = (redis: Redis, keys: readonly string[], ms: number): Promise<void> =>
-  change(
+  editRecords(
     redis,
     keys,
     `local function age(entries, ...)
@@ -32,15 +37,24 @@ export const backdateRecords = (redis: Redis, keys: readonly string[], ms: numbe
     age({ state }, 'reservedUntilUs')`,
   )
 
-/** Makes a record large enough for indexes, with ended claims that last for a year. */
+/**
+ * Makes a record indexed, which requires more than 32 entries and at least 8 writes. The added entries are ended claims
+ * that last for about a year (3e13 µs).
+ */
 export const enlargeRecord = (redis: Redis, key: string): Promise<void> =>
-  change(redis, [key], `for i = 1, 33 do add(state.ended, { 'ballast ' .. i, nowUs + 3e13, 0 }) end state.writes = 100`)
+  editRecords(
+    redis,
+    [key],
+    `for i = 1, 33 do add(state.ended, { 'ballast ' .. i, nowUs + 3e13, 0 }) end state.writes = 100`,
+  )
 
-/** Whether the tail of the record begins with the mark of the indexed layout. */
+/** Whether the record's tail has the indexed layout. lua/layout.ts draws the fields that precede the tail. */
 export async function isIndexed(redis: Redis, key: string): Promise<boolean> {
   const record = await redis.getBuffer(`holdfast:${key}`)
   if (record === null) return false
-  let at = 25
-  for (const skipped of [0, 16, 0]) at += 2 + record.readUInt16BE(at) + skipped
-  return record[at] === 0xdd
+
+  let offset = 25 // after kind, expires, token and changes
+  // Skips three strings, each with a two-byte length. Two doubles follow the second string.
+  for (const bytesAfterString of [0, 16, 0]) offset += 2 + record.readUInt16BE(offset) + bytesAfterString
+  return record[offset] === INDEXED_TAIL_TAG
 }

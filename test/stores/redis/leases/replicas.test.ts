@@ -1,4 +1,5 @@
-// Grants that wait for replicas (the option `replicas`), and what goes on beside them on the application's client.
+// With the `replicas` option, the store runs WAIT after each grant and renewal, until enough replicas confirm it.
+// WAIT blocks its connection, so the store uses a separate one, and the application's client stays responsive.
 import type { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
@@ -13,7 +14,7 @@ import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, u
 
 interface Topology {
   readonly name: string
-  /** A server whose replica does not answer, or is not there. */
+  /** Starts a primary whose replica is frozen or does not exist, so that WAIT always blocks. */
   start(): Promise<{ port: number; connect(kind: ClientKind): Promise<ConnectedClient>; stop(): Promise<void> }>
 }
 
@@ -44,197 +45,247 @@ const topologies: readonly Topology[] = [
   },
 ]
 
-const unconfirmed = { outcome: 'unknown', message: expect.stringContaining('1 replicas had to confirm it') }
+const UNCONFIRMED_ERROR = { outcome: 'unknown', message: expect.stringContaining('1 replicas had to confirm it') }
 
-/** The id of the connection that is blocked in WAIT, as soon as there is one. */
-const blockedInWait = (port: number) =>
+/** Waits until a connection is blocked in WAIT, and returns its id. */
+const waitForBlockedConnection = (port: number) =>
   waitUntil(
     'a WAIT',
     async () => /^id=(\d+) .* flags=b .* cmd=wait /m.exec(await redisCli(port, 'client', 'list'))?.[1],
   )
 
-/** Ends a WAIT as its timeout does. A short timeout could end it before the test is ready. */
-const timeOutWait = async (port: number) => redisCli(port, 'client', 'unblock', await blockedInWait(port), 'timeout')
+/** Ends a WAIT as if it had timed out. A real short timeout could end it before the test is ready. */
+const forceWaitTimeout = async (port: number) =>
+  redisCli(port, 'client', 'unblock', await waitForBlockedConnection(port), 'timeout')
 
-describe.each(topologies)('$name without a replica that answers', ({ start }) => {
-  let servers: Awaited<ReturnType<Topology['start']>>
+describe.each(topologies)('$name without a responsive replica', ({ start }) => {
+  let primary: Awaited<ReturnType<Topology['start']>>
   beforeAll(async () => {
-    servers = await start()
+    primary = await start()
   })
-  afterAll(() => servers?.stop())
-  const connections = async () => (await redisCli(servers.port, 'client', 'list', 'type', 'normal')).split('\n').length
+  afterAll(() => primary?.stop())
 
-  it.each(clientKinds)("commands of the application's client are answered while a grant waits: $name", async (kind) => {
-    const { client, close } = await servers.connect(kind)
-    const application = redisStore(client) // sends on the same client, and waits for no replica
-    await acquireOrThrow(application, uniqueName(), 'a')
-    const before = await connections()
-    const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
-    const key = uniqueName()
-    let waits = true
-    const grant = store.acquire(makeAcquireRequest(key, 'a')).finally(() => {
-      waits = false
-    })
-    const refused = expect(grant).rejects.toMatchObject(unconfirmed)
-    await waitUntil('the grant in the record', async () => (await application.inspect(key))?.state === 'held')
-    expect(waits).toBe(true)
-    await timeOutWait(servers.port)
-    await refused
-    await store.close()
-    await waitUntil('the end of the connection for it', async () => (await connections()) <= before)
-    await close()
-  })
+  const countConnections = async () =>
+    (await redisCli(primary.port, 'client', 'list', 'type', 'normal')).split('\n').length
+
+  it.each(clientKinds)(
+    "a grant that waits for a replica does not block the application's client: $name",
+    async (kind) => {
+      const { client, close } = await primary.connect(kind)
+      // Stands in for the application: it sends its commands on `client`, and waits for no replica.
+      const plainStore = redisStore(client)
+      await acquireOrThrow(plainStore, uniqueName(), 'a')
+      const connectionsBefore = await countConnections()
+      const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
+      const key = uniqueName()
+
+      let isPending = true
+      const acquiring = store.acquire(makeAcquireRequest(key, 'a')).finally(() => {
+        isPending = false
+      })
+      const rejection = expect(acquiring).rejects.toMatchObject(UNCONFIRMED_ERROR)
+      await waitUntil('the grant in the record', async () => (await plainStore.inspect(key))?.state === 'held')
+      expect(isPending).toBe(true)
+
+      await forceWaitTimeout(primary.port)
+      await rejection
+
+      await store.close()
+      await waitUntil('the separate connection to close', async () => (await countConnections()) <= connectionsBefore)
+      await close()
+    },
+  )
 })
 
+// Several tests first make a call without `replicas` to load the script. Otherwise the tested call would be sent twice,
+// and block in a second WAIT.
 describe('one server without a replica', () => {
-  const bench = RedisFixture.forSuite()
+  const fixture = RedisFixture.forSuite()
 
-  it("commands of the application's client are answered while an idempotency record waits", async () => {
-    const client = await bench.connect()
-    await redisRecords(client).begin(makeBeginRequest({ key: 'warm' })) // an unknown script would take a second WAIT
-    const records = bench.closeAfterSuite(redisRecords(client, { replicas: 1, replicasTimeoutMs: 30_000 }))
-    let waits = true
-    const begun = records.begin(makeBeginRequest()).finally(() => {
-      waits = false
+  it("an idempotency record that waits for a replica does not block the application's client", async () => {
+    const client = await fixture.connect()
+    await redisRecords(client).begin(makeBeginRequest({ key: 'warm' })) // loads the script
+    const records = fixture.closeAfterSuite(redisRecords(client, { replicas: 1, replicasTimeoutMs: 30_000 }))
+
+    let isPending = true
+    const beginning = records.begin(makeBeginRequest()).finally(() => {
+      isPending = false
     })
-    const refused = expect(begun).rejects.toMatchObject(unconfirmed)
+    const rejection = expect(beginning).rejects.toMatchObject(UNCONFIRMED_ERROR)
     await waitUntil('the record', () => records.inspect(makeBeginRequest().key))
-    expect(waits).toBe(true)
-    await timeOutWait(bench.port)
-    await refused
+    expect(isPending).toBe(true)
+
+    await forceWaitTimeout(fixture.port)
+    await rejection
   })
 
-  it('a store that is closed while a grant waits closes its own connection after the answer', async () => {
-    const client = await bench.connect()
-    await acquireOrThrow(redisStore(client), uniqueName(), 'a') // an unknown script would take a second WAIT
+  it('a store that is closed during a WAIT closes its separate connection after the reply', async () => {
+    const client = await fixture.connect()
+    await acquireOrThrow(redisStore(client), uniqueName(), 'a') // loads the script
     const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
-    const refused = expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(unconfirmed)
-    const id = await blockedInWait(bench.port)
+    const rejection = expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(
+      UNCONFIRMED_ERROR,
+    )
+    const connectionId = await waitForBlockedConnection(fixture.port)
+
     const closing = store.close()
-    await timeOutWait(bench.port)
-    await Promise.all([refused, closing])
+    await forceWaitTimeout(fixture.port)
+
+    await Promise.all([rejection, closing])
     await waitUntil(
-      'the end of the connection',
-      async () => (await redisCli(bench.port, 'client', 'list', 'id', id)) === '',
+      'the separate connection to close',
+      async () => (await redisCli(fixture.port, 'client', 'list', 'id', connectionId)) === '',
     )
   })
 
   it.each(['ioredis 6', 'node-redis 6'].map(getClientKind))(
-    'a key ends up free after the withdrawals of two failed calls of once have overtaken their claims: $name',
+    'a key ends up free if the withdrawals of two timed-out calls of once overtake their claims: $name',
     async (kind) => {
-      const client = await bench.connect(kind)
-      await redisRecords(client).begin(makeBeginRequest({ key: uniqueName() })) // an unknown script would take a second WAIT
-      const records = bench.closeAfterSuite(redisRecords(client, { replicas: 1, replicasTimeoutMs: HOUR_MS }))
+      const client = await fixture.connect(kind)
+      await redisRecords(client).begin(makeBeginRequest({ key: uniqueName() })) // loads the script
+      const records = fixture.closeAfterSuite(redisRecords(client, { replicas: 1, replicasTimeoutMs: HOUR_MS }))
+
+      // 1. A call for another key blocks the separate connection in WAIT.
       records.begin(makeBeginRequest({ key: uniqueName() })).catch(() => {})
-      const id = await blockedInWait(bench.port)
-      const [withdraw, work] = [vi.spyOn(records, 'withdraw'), vi.fn()]
+      const connectionId = await waitForBlockedConnection(fixture.port)
+
+      // 2. Two calls time out behind it. Their withdrawals wait for no replica, so they reach the record first.
+      const withdraw = vi.spyOn(records, 'withdraw')
+      const work = vi.fn()
       const options = { key: uniqueName(), fingerprint: 'f', ttlMs: HOUR_MS, callTimeoutMs: 100 }
       for (const _ of [1, 2]) await expect(once(records, options, work)).rejects.toMatchObject({ outcome: 'unknown' })
       await waitUntil('both withdrawals', () => new Set(withdraw.mock.calls.map(([{ claim }]) => claim)).size === 2)
       await Promise.all(withdraw.mock.results.map(({ value }) => value))
 
-      await waitUntil('the end of the run without an owner', async () => {
-        const wasBlocked = (await redisCli(bench.port, 'client', 'unblock', id, 'timeout')) === '1'
+      // 3. Ending each WAIT lets the claims through. The record remembers only one withdrawn claim, so a delayed claim
+      // can start a run that has no caller, and the client must end that run.
+      await waitUntil('the end of the orphaned run', async () => {
+        const wasBlocked = (await redisCli(fixture.port, 'client', 'unblock', connectionId, 'timeout')) === '1'
         return !wasBlocked && (await records.inspect(options.key))?.state === 'free'
       })
+
       expect(work).not.toHaveBeenCalled()
       expect(await redisRecords(client).begin(makeBeginRequest({ key: options.key }))).toMatchObject({ is: 'run' })
     },
   )
 
   it('with node-redis, acquire fails permanently if the user may not run WAIT', async () => {
-    await redisCli(bench.port, 'acl', 'setuser', 'no-wait', 'on', '>secret', '~*', '&*', '+@all', '-wait')
+    await redisCli(fixture.port, 'acl', 'setuser', 'no-wait', 'on', '>secret', '~*', '&*', '+@all', '-wait')
     const user = { username: 'no-wait', password: 'secret' }
-    const { client } = bench.closeAfterSuite(await getClientKind('node-redis 6').standalone(bench.port, user))
-    const leases = bench.closeAfterSuite(createLeases({ store: redisStore(client, { replicas: 1 }), waitMs: HOUR_MS }))
-    const forbidden = { permanent: true, message: expect.stringMatching(/NOPERM.*'wait'/) }
-    await expect(leases.acquire(uniqueName())).rejects.toMatchObject(forbidden)
+    const { client } = fixture.closeAfterSuite(await getClientKind('node-redis 6').standalone(fixture.port, user))
+    const leases = fixture.closeAfterSuite(
+      createLeases({ store: redisStore(client, { replicas: 1 }), waitMs: HOUR_MS }),
+    )
+
+    await expect(leases.acquire(uniqueName())).rejects.toMatchObject({
+      permanent: true,
+      message: expect.stringMatching(/NOPERM.*'wait'/),
+    })
   })
 
-  it('a grant is written if the user may not run CLIENT INFO', async () => {
-    await redisCli(bench.port, 'acl', 'setuser', 'limited', 'on', '>secret', '~*', '&*', '+@all', '-client')
+  // The separate connection must use the same database as the application's client. The store finds it by CLIENT INFO.
+  it('a grant is still written if the user may not run CLIENT INFO', async () => {
+    await redisCli(fixture.port, 'acl', 'setuser', 'limited', 'on', '>secret', '~*', '&*', '+@all', '-client')
     const user = { username: 'limited', password: 'secret' }
-    const { client } = bench.closeAfterSuite(await getClientKind('ioredis 6').standalone(bench.port, user))
-    const store = bench.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const { client } = fixture.closeAfterSuite(await getClientKind('ioredis 6').standalone(fixture.port, user))
+    const store = fixture.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
     const key = uniqueName()
-    await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(unconfirmed)
+
+    await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(UNCONFIRMED_ERROR)
+
     expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
   })
 
-  it('a grant is not written if the question for the selected database gets no answer', async () => {
-    const client = (await bench.connect()) as Redis
-    const call = client.call.bind(client) as (...command: unknown[]) => Promise<unknown>
+  it('a grant is not written if a connection error hides which database the client has selected', async () => {
+    const client = (await fixture.connect()) as Redis
+    const originalCall = client.call.bind(client) as (...command: unknown[]) => Promise<unknown>
     client.call = (...command: unknown[]) =>
-      command[0] === 'client' ? Promise.reject(new Error('Connection is closed.')) : call(...command)
-    const store = bench.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+      command[0] === 'client' ? Promise.reject(new Error('Connection is closed.')) : originalCall(...command)
+    const store = fixture.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
     const key = uniqueName()
+
     await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toThrow('Connection is closed')
+
     expect(await store.inspect(key)).toBeNull()
   })
 
   it.each(clientKinds)('grants are written to the database that the client has selected: $name', async (kind) => {
-    const client = await bench.connect(kind)
+    const client = await fixture.connect(kind)
     await (client as unknown as { select(database: number): Promise<unknown> }).select(3)
-    const store = bench.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
+    const store = fixture.closeAfterSuite(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
     const key = uniqueName()
-    await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(unconfirmed)
+
+    await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(UNCONFIRMED_ERROR)
+
+    // `inspect` uses the application's client, so it reads database 3.
     expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
   })
 })
 
 describe('one server with a replica', () => {
-  it('a grant and a renewal wait for a replica; without its confirmation their outcome is unknown, and a repeat succeeds', async () => {
+  it('grants and renewals have an unknown outcome while the replica is frozen, and a retry succeeds', async () => {
     const primary = await RedisServer.start()
     const replica = await RedisServer.startReplicaOf(primary)
+
     for (const kind of clientKinds) {
       const { client, close } = await kind.standalone(primary.port)
       const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
-      const hurried = redisStore(client, { replicas: 1, replicasTimeoutMs: 200 })
+      const shortTimeoutStore = redisStore(client, { replicas: 1, replicasTimeoutMs: 200 })
       const key = uniqueName()
       const token = await acquireOrThrow(store, key, 'a')
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+
       await replica.freeze()
-      await expect(hurried.acquire(makeAcquireRequest(uniqueName(), 'b'))).rejects.toMatchObject({
+      await expect(shortTimeoutStore.acquire(makeAcquireRequest(uniqueName(), 'b'))).rejects.toMatchObject({
         outcome: 'unknown',
         message: expect.stringContaining('1 replicas had to confirm it'),
       })
-      const renewal = hurried.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
+      const renewal = shortTimeoutStore.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
       await expect(renewal).rejects.toMatchObject({ outcome: 'unknown' })
+
       replica.thaw()
       expect(await acquireOrThrow(store, key, 'a')).toBe(token)
       await close()
     }
+
     await Promise.all([primary.stop(), replica.stop()])
   })
 })
 
 describe('Sentinel with a replica', () => {
-  it('through Sentinel each grant and renewal waits for the replica', async () => {
+  it('through Sentinel, one replica confirms grants and renewals, and a grant that needs two fails', async () => {
     const replication = await RedisReplication.start()
     const [primary, replica] = replication.servers as [RedisServer, RedisServer]
-    const offsetOf = async (field: RegExp) =>
+    const readOffset = async (field: RegExp) =>
       Number(field.exec(await redisCli(primary.port, 'info', 'replication'))?.[1])
+
     for (const kind of clientKinds) {
       const { client, close } = await kind.sentinel(replication)
       const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
       const keys = Array.from({ length: 12 }, () => uniqueName())
+
       await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
       for (const key of keys) expect(await redisCli(replica.port, 'exists', `holdfast:${key}`), kind.name).toBe('1')
       const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
       expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
-      const needsTwo = redisStore(client, { replicas: 2, replicasTimeoutMs: 30_000 })
-      const refused = expect(needsTwo.acquire(makeAcquireRequest(uniqueName(), 'a')), kind.name).rejects.toMatchObject({
+
+      const twoReplicaStore = redisStore(client, { replicas: 2, replicasTimeoutMs: 30_000 })
+      const acquiring = twoReplicaStore.acquire(makeAcquireRequest(uniqueName(), 'a'))
+      const rejection = expect(acquiring, kind.name).rejects.toMatchObject({
         outcome: 'unknown',
         message: expect.stringContaining('2 replicas had to confirm it within 30000 ms (1 did)'),
       })
-      await blockedInWait(primary.port)
-      const written = await offsetOf(/master_repl_offset:(\d+)/)
-      await waitUntil('the confirmation', async () => (await offsetOf(/slave0:.*offset=(\d+)/)) >= written)
-      await timeOutWait(primary.port)
-      await refused
+      // The WAIT ends only after the one replica has confirmed the grant, so that the error reports "1 did".
+      await waitForBlockedConnection(primary.port)
+      const primaryOffset = await readOffset(/master_repl_offset:(\d+)/)
+      await waitUntil('the confirmation', async () => (await readOffset(/slave0:.*offset=(\d+)/)) >= primaryOffset)
+      await forceWaitTimeout(primary.port)
+      await rejection
+
       for (const key of keys) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       await close()
     }
+
     await replication.stop()
   })
 })
@@ -246,36 +297,46 @@ describe('a Cluster with replicas', () => {
   })
   afterAll(() => cluster?.stop())
 
-  it.each(clientKinds)('in a Cluster a grant waits for the replica of its shard: $name', async (kind) => {
+  it.each(clientKinds)('in a Cluster, a grant waits for the replica of its shard: $name', async (kind) => {
     const { client, close } = await kind.cluster(cluster)
     const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
     const keys = Array.from({ length: 12 }, () => uniqueName())
+
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
     expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
+
     for (const replica of cluster.replicas) await replica.freeze()
-    const hurried = redisStore(client, { replicas: 1, replicasTimeoutMs: 100 })
-    await expect(hurried.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({
+    const shortTimeoutStore = redisStore(client, { replicas: 1, replicasTimeoutMs: 100 })
+    await expect(shortTimeoutStore.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({
       outcome: 'unknown',
       message: expect.stringContaining('1 replicas had to confirm it'),
     })
+
     for (const replica of cluster.replicas) replica.thaw()
     await close()
   })
 
-  it.each(clientKinds)('in a Cluster grants and renewals are confirmed while their slot moves: $name', async (kind) => {
-    const { client, close } = await kind.cluster(cluster)
-    const prefix = `{${uniqueName()}}:`
-    const store = redisStore(client, { prefix, replicas: 1, replicasTimeoutMs: 10_000 })
-    const key = uniqueName()
-    const token = await acquireOrThrow(store, key, 'a')
-    const works = async () => {
-      expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-      expect(await acquireOrThrow(store, key, 'a')).toBe(token)
-      await acquireOrThrow(store, uniqueName(), 'a')
-    }
-    await cluster.moveSlot(hashSlot(prefix), works) // the key has moved, its slot has not: ASK
-    await works() // MOVED
-    await close()
-  })
+  it.each(clientKinds)(
+    'in a Cluster, grants and renewals are confirmed while their slot moves: $name',
+    async (kind) => {
+      const { client, close } = await kind.cluster(cluster)
+      const prefix = `{${uniqueName()}}:` // the hash tag puts all keys in one slot
+      const store = redisStore(client, { prefix, replicas: 1, replicasTimeoutMs: 10_000 })
+      const key = uniqueName()
+      const token = await acquireOrThrow(store, key, 'a')
+      const expectRenewAndAcquireToWork = async () => {
+        expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+        expect(await acquireOrThrow(store, key, 'a')).toBe(token)
+        await acquireOrThrow(store, uniqueName(), 'a')
+      }
+
+      // The key has moved but its slot has not, so the old node redirects with ASK.
+      await cluster.moveSlot(hashSlot(prefix), expectRenewAndAcquireToWork)
+      // Now the slot has moved too, so the old node redirects with MOVED.
+      await expectRenewAndAcquireToWork()
+
+      await close()
+    },
+  )
 })

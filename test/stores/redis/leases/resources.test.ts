@@ -1,14 +1,14 @@
-// The resources that Redis holds for a long-running process.
+// A long-running process must not accumulate connections, channels or scripts on the Redis server.
 import { it } from 'vitest'
 import { expectBoundedResources } from '../../shared/resources.js'
 import { RedisFixture } from '../harness.js'
 import { countServerResources } from '../resources.js'
 
-const bench = RedisFixture.forSuite()
+const fixture = RedisFixture.forSuite()
 
 it('after many keys and waits, Redis holds few connections, channels and scripts', async () => {
   await expectBoundedResources({
-    createStore: () => bench.createStore(),
-    countResources: () => countServerResources(bench.port),
+    createStore: () => fixture.createStore(),
+    countResources: () => countServerResources(fixture.port),
   })
 })

@@ -1,5 +1,6 @@
-// Pitfalls of the server: it loses its scripts or its data, refuses writes as a replica, or puts keys into different
-// slots.
+// Pitfalls that come from the server: it loses its scripts or its data, rejects writes as a replica, or puts keys into
+// different slots. cases.test.ts runs each case with Holdfast, which must pass, and with a naive lock, which must fail
+// with `naiveError`.
 
 import { redisCli } from '../../../servers/redis.js'
 import { realSleep } from '../../../servers/waiting.js'
@@ -7,11 +8,13 @@ import { type ClusterCase, expectEventually, expectThat, type ServerCase, settle
 
 export const clusterCases: ClusterCase[] = [
   {
-    title: 'in a Cluster a lock with a queue works with any key',
+    title: 'in a Cluster, a lock with a queue works with any key',
     naiveError: /CROSSSLOT/,
     async run(client) {
-      const odd = ['{', '}{a', '{}a', '{a}b{c}', 'user:42', 'a b']
-      for (const key of [...odd, ...Array.from({ length: 30 }, (_, i) => `name ${i}`)]) {
+      // Braces in a key can form a hash tag, which decides the key's slot.
+      const unusualKeys = ['{', '}{a', '{}a', '{a}b{c}', 'user:42', 'a b']
+
+      for (const key of [...unusualKeys, ...Array.from({ length: 30 }, (_, i) => `name ${i}`)]) {
         const lease = await client.acquire(key, { wait: 'in a queue' })
         await lease.renew()
         await lease.release()
@@ -24,25 +27,30 @@ export const serverCases: ServerCase[] = [
   {
     title: 'renewal and release work after SCRIPT FLUSH',
     naiveError: /the release failed/,
-    async run(stage) {
-      const lease = await (await stage.connect()).acquire('k', { ttlMs: 60_000 })
-      await redisCli(stage.server.port, 'script', 'flush')
+    async run(fixture) {
+      const lease = await (await fixture.connect()).acquire('k', { ttlMs: 60_000 })
+
+      await redisCli(fixture.server.port, 'script', 'flush')
       const renewal = await settleWithin(lease.renew())
       expectThat(renewal.error === undefined && !lease.signal.aborted, `the renewal failed: ${renewal.error}`)
-      await redisCli(stage.server.port, 'script', 'flush')
-      const { error } = await settleWithin(lease.release())
-      expectThat(error === undefined, `the release failed: ${error}`)
-      expectThat(!(await stage.inspect('k')).held, 'the key is still held')
+
+      await redisCli(fixture.server.port, 'script', 'flush')
+      const release = await settleWithin(lease.release())
+      expectThat(release.error === undefined, `the release failed: ${release.error}`)
+      expectThat(!(await fixture.inspect('k')).held, 'the key is still held')
     },
   },
   {
-    title: 'a primary that has become a replica is reported as an error of the store, not as a held key',
+    title: 'an acquire on a primary that has become a replica reports a store error, not a held key',
     naiveError: /was reported as .*locked by another/,
-    async run(stage) {
-      const client = await stage.connect()
-      await redisCli(stage.server.port, 'replicaof', '127.0.0.1', '1')
+    async run(fixture) {
+      const client = await fixture.connect()
+      // No primary listens on port 1, so the server keeps its data, but rejects writes.
+      await redisCli(fixture.server.port, 'replicaof', '127.0.0.1', '1')
+
       const { error } = await settleWithin(client.acquire('k', { waitMs: 500 }))
-      expectThat(error !== undefined, 'granted by a replica')
+
+      expectThat(error !== undefined, 'a replica granted the lease')
       const { code } = error as { code?: string }
       expectThat(
         code === 'STORE_ERROR' && /READONLY/.test(error.message),
@@ -51,12 +59,13 @@ export const serverCases: ServerCase[] = [
     },
   },
   {
-    title: 'while the server refuses writes, 30 waiting clients back off, and the holder keeps its lease',
+    title: 'while the server rejects writes, 30 waiters back off, and the holder keeps its lease',
     naiveError: /commands in \d+ ms by 30 waiters/,
-    async run(stage) {
-      const { port } = stage.server
-      const client = await stage.connect()
-      const lease = await (await stage.connect()).acquire('held', { ttlMs: 600_000, renewEveryMs: 8_000 })
+    async run(fixture) {
+      const { port } = fixture.server
+      const client = await fixture.connect()
+      const lease = await (await fixture.connect()).acquire('held', { ttlMs: 600_000, renewEveryMs: 8_000 })
+
       await redisCli(port, 'replicaof', '127.0.0.1', '1')
       await redisCli(port, 'config', 'resetstat')
       const startedMs = performance.now()
@@ -64,17 +73,20 @@ export const serverCases: ServerCase[] = [
         settleWithin(client.acquire(`k${i}`, { waitMs: 40_000 }), 50_000),
       )
       await realSleep(3_000)
-      let asked = 0
-      for (const [line] of (await redisCli(port, 'info', 'commandstats')).matchAll(
-        /cmdstat_(?:set|evalsha|eval):.*/g,
-      )) {
-        if (line.startsWith('cmdstat_set:')) asked += Number(/rejected_calls=(\d+)/.exec(line)?.[1])
-        else asked += Number(/calls=(\d+)/.exec(line)?.[1])
+
+      // A replica rejects a SET before it runs, so the statistics count it separately. A script does run.
+      const stats = await redisCli(port, 'info', 'commandstats')
+      let commandCount = 0
+      for (const [line] of stats.matchAll(/cmdstat_(?:set|evalsha|eval):.*/g)) {
+        if (line.startsWith('cmdstat_set:')) commandCount += Number(/rejected_calls=(\d+)/.exec(line)?.[1])
+        else commandCount += Number(/calls=(\d+)/.exec(line)?.[1])
       }
-      const ms = Math.round(performance.now() - startedMs)
-      // 50, 100, 200, ... 2,000 ms, each shortened by up to a half: at most eight or so in three seconds.
-      expectThat(asked < 30 * 20, `${asked} commands in ${ms} ms by 30 waiters`)
-      expectThat(lease.held, 'the lease was lost, though the record was there all the time')
+      const elapsedMs = Math.round(performance.now() - startedMs)
+      // The backoff is 50, 100, 200, ... 2,000 ms, each shortened by up to half. That allows each waiter at most about
+      // eight attempts in three seconds.
+      expectThat(commandCount < 30 * 20, `${commandCount} commands in ${elapsedMs} ms by 30 waiters`)
+      expectThat(lease.held, 'the lease was lost, although the server kept its record')
+
       await redisCli(port, 'replicaof', 'no', 'one')
       await lease.renew()
       for (const { error } of await Promise.all(waiters))
@@ -82,17 +94,24 @@ export const serverCases: ServerCase[] = [
     },
   },
   {
-    title: 'after FLUSHALL the next holder gets a bigger token, and the old one learns of its loss at the next renewal',
+    title: 'after FLUSHALL, the next holder gets a higher token, and the old holder detects its loss when it renews',
     naiveError: /the next token is not bigger/,
-    async run(stage) {
-      const lease = await (await stage.connect()).acquire('k', { ttlMs: 600_000, renewEveryMs: 1_000 })
-      await redisCli(stage.server.port, 'flushall')
-      const next = await (await stage.connect()).acquire('k', { ttlMs: 30_000 })
-      expectThat(next.token > lease.token, `the next token is not bigger: ${next.token} after ${lease.token}`)
-      await expectEventually('the old holder never learned of its loss', () => lease.signal.aborted && !lease.held)
-      await next.renew()
-      await next.release()
-      for (let i = 0; i < 3; i++) await (await (await stage.connect()).acquire('k')).release()
+    async run(fixture) {
+      const oldLease = await (await fixture.connect()).acquire('k', { ttlMs: 600_000, renewEveryMs: 1_000 })
+
+      await redisCli(fixture.server.port, 'flushall')
+      const nextLease = await (await fixture.connect()).acquire('k', { ttlMs: 30_000 })
+
+      expectThat(
+        nextLease.token > oldLease.token,
+        `the next token is not bigger: ${nextLease.token} after ${oldLease.token}`,
+      )
+      await expectEventually('the old holder never detected its loss', () => oldLease.signal.aborted && !oldLease.held)
+
+      // The key stays usable, for its new holder and for later clients.
+      await nextLease.renew()
+      await nextLease.release()
+      for (let i = 0; i < 3; i++) await (await (await fixture.connect()).acquire('k')).release()
     },
   },
 ]

@@ -1,4 +1,6 @@
-// Released keys leave Redis after minutes. Their tokens keep rising, whatever the clocks do.
+// Redis deletes the record of a released key after a few minutes. The token floor, a separate Redis key that stores a
+// lower bound for new tokens, keeps tokens rising after that, even if a clock steps back. Tokens are times in µs. The
+// request option `tokenFloor` is something else: the token that a quorum proposes to its nodes.
 import type { Redis } from 'ioredis'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
@@ -11,100 +13,126 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { getClientKind } from '../clients.js'
 import { acquireOrThrow, acquireShortLease, HOUR_MS, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
-const bench = RedisFixture.forSuite()
+const fixture = RedisFixture.forSuite()
 const HOUR_US = HOUR_MS * 1_000
+const SECOND_US = 1e6
+const DEFAULT_RETENTION_US = 300e6
 
 async function setUp() {
   const prefix = `${uniqueName('prefix')}:`
-  const redis = (await bench.connect()) as unknown as Redis
-  /** The clock of the server cannot be set, so the floor gets the time of a grant before the step. */
-  async function stepBackAnHour(): Promise<number> {
+  const floorKey = tokenFloorKey(prefix, '', false)
+  const redis = (await fixture.connect()) as unknown as Redis
+
+  /**
+   * The server's clock cannot be set. So this moves the floor an hour ahead, as a grant from before the clock's step
+   * would have left it. Returns the new floor.
+   */
+  async function stepClockBackAnHour(): Promise<number> {
     const floor = Buffer.alloc(8)
-    floor.writeDoubleBE(Number((await redis.time())[0]) * 1_000_000 + HOUR_US)
-    await redis.set(tokenFloorKey(prefix, '', false), floor)
+    floor.writeDoubleBE(Number((await redis.time())[0]) * SECOND_US + HOUR_US)
+    await redis.set(floorKey, floor)
     return floor.readDoubleBE()
   }
-  return { store: await bench.createStore({ prefix }), redis, prefix, stepBackAnHour }
+  return { store: await fixture.createStore({ prefix }), redis, prefix, floorKey, stepClockBackAnHour }
 }
 
-it('released keys are kept for minutes, and one floor with their highest token stays', async () => {
-  const { store, redis, prefix } = await setUp()
-  let token = 0
+it('released keys expire within minutes, and leave only one floor with their highest token', async () => {
+  const { store, redis, prefix, floorKey } = await setUp()
+
+  let lastToken = 0
   for (const key of ['a', 'b', 'c']) {
-    token = await acquireOrThrow(store, key, 'a', { ttlMs: 30_000 })
+    lastToken = await acquireOrThrow(store, key, 'a', { ttlMs: 30_000 })
     await store.release(makeGrant(key, 'a'))
-    expect(await redis.pttl(prefix + key)).toBeLessThanOrEqual(330_000)
-    await redis.del(prefix + key)
+    expect(await redis.pttl(prefix + key)).toBeLessThanOrEqual(330_000) // the TTL plus the default retention
+    await redis.del(prefix + key) // instead of waiting for the expiry
   }
-  expect(await redis.keys(`${prefix}*`)).toEqual([tokenFloorKey(prefix, '', false)])
-  expect((await redis.getBuffer(tokenFloorKey(prefix, '', false)))?.readDoubleBE()).toBe(token)
+
+  expect(await redis.keys(`${prefix}*`)).toEqual([floorKey])
+  expect((await redis.getBuffer(floorKey))?.readDoubleBE()).toBe(lastToken)
 })
 
 it.each([
   ['a lock', {}],
   ['a semaphore', { limit: 2 }],
   ['a node of a quorum', { tokenFloor: Date.now() * 1_000 }],
-])('after the clock has stepped back, the tokens of %s rise without a record', async (_, more) => {
-  const { store, redis, prefix, stepBackAnHour } = await setUp()
-  let last = await stepBackAnHour()
+])('after the clock has stepped back, the tokens of %s rise even if its record is deleted', async (_, options) => {
+  const { store, redis, prefix, stepClockBackAnHour } = await setUp()
+  let previousToken = await stepClockBackAnHour()
+
   for (const claim of ['a', 'b', 'c']) {
-    const token = await acquireOrThrow(store, 'key', claim, more)
-    expect(token).toBeGreaterThan(last)
-    last = token
+    const token = await acquireOrThrow(store, 'key', claim, options)
+    expect(token).toBeGreaterThan(previousToken)
+    previousToken = token
     await redis.del(`${prefix}key`)
   }
 })
 
-it('after the clock has stepped back, a lower token that a quorum asks for does not lower the floor', async () => {
-  const { store, stepBackAnHour } = await setUp()
-  const first = await acquireOrThrow(store, 'key', 'a')
+it('after the clock has stepped back, granting a lower token to a quorum does not lower the floor', async () => {
+  const { store, stepClockBackAnHour } = await setUp()
+  const firstToken = await acquireOrThrow(store, 'key', 'a')
   await store.release(makeGrant('key', 'a'))
-  const floor = await stepBackAnHour()
-  expect(await acquireOrThrow(store, 'key', 'b', { tokenFloor: first + 1 })).toBe(first + 1)
+  const floor = await stepClockBackAnHour()
+
+  expect(await acquireOrThrow(store, 'key', 'b', { tokenFloor: firstToken + 1 })).toBe(firstToken + 1)
+
   expect(await acquireOrThrow(store, 'other', 'a')).toBeGreaterThan(floor)
 })
 
-it('a node grants the token that a quorum asks for, unless a forgotten record may have had it', async () => {
+it('a node grants the token that a quorum proposes, unless a deleted record may have used that token', async () => {
   const { store } = await setUp()
-  const now = await acquireOrThrow(store, 'first', 'a')
-  expect(await acquireOrThrow(store, 'recent', 'a', { tokenFloor: now - 1e6 })).toBe(now - 1e6)
-  expect(await acquireOrThrow(store, 'old', 'a', { tokenFloor: now - HOUR_US })).toBeGreaterThan(now - 300e6)
-  expect(await acquireOrThrow(store, 'healed', 'a', { tokenFloor: now - HOUR_US, restores: true })).toBe(now - HOUR_US)
+  const nowUs = await acquireOrThrow(store, 'first', 'a')
+  const recentToken = nowUs - SECOND_US
+  const oldToken = nowUs - HOUR_US
+
+  // A record with such a recent token would still exist, so the token is unused.
+  expect(await acquireOrThrow(store, 'recent', 'a', { tokenFloor: recentToken })).toBe(recentToken)
+  expect(await acquireOrThrow(store, 'old', 'a', { tokenFloor: oldToken })).toBeGreaterThan(
+    nowUs - DEFAULT_RETENTION_US,
+  )
+  // With `restores`, the quorum copies an existing lease to this node, so the lease keeps its old token.
+  expect(await acquireOrThrow(store, 'healed', 'a', { tokenFloor: oldToken, restores: true })).toBe(oldToken)
 })
 
 it('a token far ahead of the clock does not raise the tokens of other keys', async () => {
   const { store } = await setUp()
-  const ahead = await acquireOrThrow(store, 'ahead', 'a', { tokenFloor: Date.now() * 1_000 + 2 * HOUR_US })
+
+  const futureToken = await acquireOrThrow(store, 'ahead', 'a', { tokenFloor: Date.now() * 1_000 + 2 * HOUR_US })
   await store.release(makeGrant('ahead', 'a'))
   await acquireOrThrow(store, 'ahead', 'b')
-  expect(await acquireOrThrow(store, 'other', 'a')).toBeLessThan(ahead - HOUR_US)
+
+  expect(await acquireOrThrow(store, 'other', 'a')).toBeLessThan(futureToken - HOUR_US)
 })
 
 it('in a quorum, a client whose clock is behind gets a higher token after the records have expired', async () => {
   const servers = await Promise.all([1, 2, 3].map(() => RedisServer.start()))
-  bench.closeAfterSuite({ close: () => Promise.all(servers.map((server) => server.stop())) })
-  const clients = (await Promise.all(servers.map(({ port }) => bench.connect(undefined, port)))) as unknown as Redis[]
-  const quorumOf = (offsetMs: number) =>
-    bench.closeAfterSuite(
+  fixture.closeAfterSuite({ close: () => Promise.all(servers.map((server) => server.stop())) })
+  const clients = (await Promise.all(servers.map(({ port }) => fixture.connect(undefined, port)))) as unknown as Redis[]
+  const createQuorum = (clockOffsetMs: number) =>
+    fixture.closeAfterSuite(
       quorumStore(
         clients.map((client) => redisStore(client, { retentionMs: 0 })),
-        { clock: { ...systemClock, wallMs: () => Date.now() + offsetMs }, nodeTimeoutMs: 5_000 },
+        { clock: { ...systemClock, wallMs: () => Date.now() + clockOffsetMs }, nodeTimeoutMs: 5_000 },
       ),
     )
-  const { key, token: first } = await acquireShortLease(quorumOf(0), 'a', 1_000)
+
+  const { key, token: firstToken } = await acquireShortLease(createQuorum(0), 'a', 1_000)
   await waitUntil('the records are gone', async () => {
     return (await Promise.all(clients.map((client) => client.exists(`holdfast:${key}`)))).every((count) => count === 0)
   })
-  expect(await acquireOrThrow(quorumOf(-HOUR_MS), key, 'b', { ttlMs: 30_000 })).toBeGreaterThan(first)
+
+  expect(await acquireOrThrow(createQuorum(-HOUR_MS), key, 'b', { ttlMs: 30_000 })).toBeGreaterThan(firstToken)
 })
 
-it('in a Cluster each slot has its own floor, from the first acquire of a store', async () => {
+it("in a Cluster, each slot gets its own floor, starting with the store's first acquire", async () => {
   const server = await RedisServer.startSingleNodeCluster()
-  bench.closeAfterSuite({ close: () => server.stop() })
-  const client = (await bench.connect(getClientKind('ioredis 6'), server.port)) as unknown as Redis
-  const store = bench.closeAfterSuite(redisStore(client))
+  fixture.closeAfterSuite({ close: () => server.stop() })
+  const client = (await fixture.connect(getClientKind('ioredis 6'), server.port)) as unknown as Redis
+  const store = fixture.closeAfterSuite(redisStore(client))
+
   for (const key of ['{a}1', '{a}2', '{b}']) await acquireOrThrow(store, key, 'a')
-  const floors = (await client.keys('*floor*')).map(hashSlot)
-  expect(floors.sort()).toEqual([hashSlot('a'), hashSlot('b')].sort())
+
+  const floorSlots = (await client.keys('*floor*')).map(hashSlot)
+  expect(floorSlots.sort()).toEqual([hashSlot('a'), hashSlot('b')].sort())
+  // Empty braces in the prefix disable the hash tag, so no floor can be placed in the record's slot.
   expect(tokenFloorKey('{}', '{}key', true)).toBe('')
 })

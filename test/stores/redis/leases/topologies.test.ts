@@ -1,5 +1,5 @@
-// Faults of several servers: a failover during a hold, a slot that moves while its leases are held, a shard that is
-// down.
+// Leases in a Cluster and through Sentinel: a slot that moves while its leases are held, a failover during a hold, and
+// a Cluster that is down. Several tests use a prefix in braces, a hash tag, to put all their keys in one slot.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
@@ -29,135 +29,165 @@ describe('in a Cluster', () => {
   afterAll(() => cluster?.stop())
 
   describe.each(clientKinds)('$name', (kind) => {
-    let connected: ConnectedClient
+    let connection: ConnectedClient
     let store: LeaseStore
     beforeAll(async () => {
-      connected = await kind.cluster(cluster)
-      store = redisStore(connected.client)
+      connection = await kind.cluster(cluster)
+      store = redisStore(connection.client)
     })
     afterAll(async () => {
       await store?.close()
-      await connected?.close()
+      await connection?.close()
     })
 
-    it('a lease can be renewed, waited for and released while its slot moves to another node', async () => {
+    it('a lease can be renewed while its slot moves, and afterwards its release wakes a waiter', async () => {
       const key = uniqueName()
-      const first = await acquireOrThrow(store, key, 'a')
+      const firstToken = await acquireOrThrow(store, key, 'a')
+
       await cluster.moveSlot(hashSlot(`holdfast:${key}`), async () => {
-        // The key is on the other node already, which does not own the slot yet: ASK.
+        // The key is already on the new node, which does not own the slot yet. So the old node redirects with ASK.
         expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       })
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-      const waiter = await waitInQueue(connected.client, key, 'b')
+
+      const waiter = await waitInQueue(connection.client, key, 'b')
       expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
-      expect(await waiter.token).toBeGreaterThan(first)
+      expect(await waiter.token).toBeGreaterThan(firstToken)
       await waiter.close()
     })
 
     it('the node that imports a slot creates no second token floor, which would make the migration fail', async () => {
       const prefix = `{${uniqueName()}}:`
-      const own = redisStore(connected.client, { prefix })
+      const slotStore = redisStore(connection.client, { prefix })
       const hasFloor = async (port: number) => (await redisCli(port, 'keys', `${prefix}?floor*`)) !== ''
-      await acquireOrThrow(own, 'before', 'a')
-      const acquireOnTarget = async () => {
-        await acquireOrThrow(own, 'during', 'a')
-        // A token raises the floor when it is less than a ms ahead of the clock. So let the clock catch up with a key.
+      await acquireOrThrow(slotStore, 'before', 'a') // creates the floor on the old node
+
+      // No key has moved yet, so the floor is still on the old node, while new keys go to the importing node.
+      const acquireOnImportingNode = async () => {
+        await acquireOrThrow(slotStore, 'during', 'a')
+
+        // The script also writes the floor for a token that is less than 1 ms ahead of the clock. To get such a token,
+        // give a key a token 20 ms ahead, and keep acquiring it while the clock catches up.
         for (let round = 0; round < 10; round++) {
           const aheadMs = Date.now() + 20
           for (let options: object = { tokenFloor: aheadMs * 1_000 }; Date.now() <= aheadMs; options = {}) {
             const claim = uniqueName()
-            await acquireOrThrow(own, 'ahead', claim, options)
-            await own.release(makeGrant('ahead', claim))
+            await acquireOrThrow(slotStore, 'ahead', claim, options)
+            await slotStore.release(makeGrant('ahead', claim))
           }
         }
-        expect((await Promise.all(cluster.nodes.map(({ port }) => hasFloor(port)))).filter(Boolean)).toHaveLength(1)
+
+        const hasFloorByNode = await Promise.all(cluster.nodes.map(({ port }) => hasFloor(port)))
+        expect(hasFloorByNode.filter(Boolean)).toHaveLength(1)
       }
-      await cluster.moveSlot(hashSlot(prefix), acquireOnTarget, 0)
-      await acquireOrThrow(own, 'after', 'a')
-      expect(await hasFloor((await cluster.findSlotOwner(hashSlot(prefix))).port)).toBe(true)
+      await cluster.moveSlot(hashSlot(prefix), acquireOnImportingNode, 0)
+
+      await acquireOrThrow(slotStore, 'after', 'a')
+      const newOwner = await cluster.findSlotOwner(hashSlot(prefix))
+      expect(await hasFloor(newOwner.port)).toBe(true)
     })
 
-    it('a listing shows a lease while its slot moves to another node', async () => {
+    it('list includes a lease while its slot moves to another node', async () => {
       const prefix = `${uniqueName()}:`
-      const own = redisStore(connected.client, { prefix })
-      await acquireOrThrow(own, 'moving', 'a')
-      const listed: string[] = []
+      const prefixedStore = redisStore(connection.client, { prefix })
+      await acquireOrThrow(prefixedStore, 'moving', 'a')
+
+      const listedKeys: string[] = []
       await cluster.moveSlot(hashSlot(`${prefix}moving`), async () => {
-        for await (const { key } of own.list()) listed.push(key)
+        for await (const { key } of prefixedStore.list()) listedKeys.push(key)
       })
-      expect(listed).toEqual(['moving'])
+
+      expect(listedKeys).toEqual(['moving'])
     })
 
-    it('a listing transfers neither the names of free keys nor those of cache entries', async () => {
+    it('in a Cluster, list transfers the names of neither free keys nor cache entries', async () => {
       const prefix = `${uniqueName()}:`
-      const own = redisStore(connected.client, { prefix })
-      // Other traffic of the Cluster is far below the 60 kB of these names.
-      const names = Array.from({ length: 150 }, (_, i) => `${i}`.padEnd(400, 'x'))
-      await Promise.all(['held', ...names].map((key) => acquireOrThrow(own, key, 'a')))
-      await Promise.all(names.map((key) => own.release(makeGrant(key, 'a'))))
-      await Promise.all(
-        names.map((key) => createDriver(connected.client).send(`${prefix}c:${key}`, ['set', `${prefix}c:${key}`, 'x'])),
-      )
-      const sentBytes = async () => {
-        const texts = await Promise.all(cluster.ports.map((port) => redisCli(port, 'info', 'stats')))
-        return texts.reduce((sum, text) => sum + Number(/total_net_output_bytes:(\d+)/.exec(text)?.[1]), 0)
+      const prefixedStore = redisStore(connection.client, { prefix })
+      const readSentBytes = async () => {
+        const statsByNode = await Promise.all(cluster.ports.map((port) => redisCli(port, 'info', 'stats')))
+        return statsByNode.reduce((sum, stats) => sum + Number(/total_net_output_bytes:(\d+)/.exec(stats)?.[1]), 0)
       }
-      const [before, listed] = [await sentBytes(), [] as string[]]
-      for await (const { key } of own.list()) listed.push(key)
-      expect(listed).toEqual(['held'])
-      expect((await sentBytes()) - before).toBeLessThan(30_000)
-      await own.close()
+
+      // Each name is used for a free key and for a cache entry. The names take 60 kB, far more than other traffic.
+      const longNames = Array.from({ length: 150 }, (_, i) => `${i}`.padEnd(400, 'x'))
+      await Promise.all(['held', ...longNames].map((key) => acquireOrThrow(prefixedStore, key, 'a')))
+      await Promise.all(longNames.map((key) => prefixedStore.release(makeGrant(key, 'a'))))
+      await Promise.all(
+        longNames.map((key) =>
+          createDriver(connection.client).send(`${prefix}c:${key}`, ['set', `${prefix}c:${key}`, 'x']),
+        ),
+      )
+
+      const bytesBefore = await readSentBytes()
+      const listedKeys: string[] = []
+      for await (const { key } of prefixedStore.list()) listedKeys.push(key)
+
+      expect(listedKeys).toEqual(['held'])
+      expect((await readSentBytes()) - bytesBefore).toBeLessThan(30_000)
+      await prefixedStore.close()
     })
 
     it.each([
       ['none of the keys', 0],
       ['half of the keys', 4],
       ['all keys', 100],
-    ])('when %s of a slot have moved, every operation works on every lease in it', async (_, moved) => {
+    ])('when %s of a migrating slot have moved, every operation works on its leases', async (_, movedKeyCount) => {
       const prefix = `{${uniqueName()}}:`
-      const together = redisStore(connected.client, { prefix })
+      const slotStore = redisStore(connection.client, { prefix })
       const keys = Array.from({ length: 8 }, () => uniqueName())
-      const tokens = await Promise.all(keys.map((key) => acquireOrThrow(together, key, 'a', { holder: 'me' })))
-      const all = keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS }))
-      const operations = async () => {
-        expect((await together.renew(all)).map(({ is }) => is)).toEqual(all.map(() => 'renewed'))
-        const again = await Promise.all(keys.map((key) => acquireOrThrow(together, key, 'a', { holder: 'me' })))
-        expect(again).toEqual(tokens)
+      // Acquires with the same holder share a batch, whose keys may be on both nodes.
+      const acquireAll = (claim: string) =>
+        Promise.all(keys.map((key) => acquireOrThrow(slotStore, key, claim, { holder: 'me' })))
+      const tokens = await acquireAll('a')
+      const renewals = keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS }))
+
+      const runEveryOperation = async () => {
+        expect((await slotStore.renew(renewals)).map(({ is }) => is)).toEqual(renewals.map(() => 'renewed'))
+        expect(await acquireAll('a')).toEqual(tokens) // a retry keeps its token
         for (const key of keys) {
-          expect(await together.inspect(key)).toMatchObject({ claim: 'a' })
-          expect(await together.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
+          expect(await slotStore.inspect(key)).toMatchObject({ claim: 'a' })
+          expect(await slotStore.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
         }
-        await acquireOrThrow(together, uniqueName(), 'a') // of a key that is not there yet
-        const first = keys[0] ?? ''
-        tokens[0] = await acquireOrThrow(together, first, 'c', { replaces: 'a' })
-        tokens[0] = await acquireOrThrow(together, first, 'a2', { replaces: 'c' })
-        all[0] = { key: first, claim: 'a2', ttlMs: HOUR_MS }
-        expect((await together.renew(all)).map(({ is }) => is)).toEqual(all.map(() => 'renewed'))
-        const listed: string[] = []
-        for await (const { key } of together.list()) listed.push(key)
-        expect(listed).toEqual(expect.arrayContaining(keys))
-        await together.withdraw(first, 'a2')
-        expect(await together.release(makeGrant(keys[1] ?? '', 'a'))).toEqual({ is: 'released' })
-        await together.revoke(keys[2] ?? '', { force: true })
-        const released = await Promise.all(keys.slice(3).map((key) => together.release(makeGrant(key, 'a'))))
-        expect(released.map(({ is }) => is)).toEqual(released.map(() => 'released'))
+        await acquireOrThrow(slotStore, uniqueName(), 'a') // a key that is on neither node yet
+
+        // The first key is handed over twice.
+        const firstKey = keys[0] ?? ''
+        tokens[0] = await acquireOrThrow(slotStore, firstKey, 'c', { replaces: 'a' })
+        tokens[0] = await acquireOrThrow(slotStore, firstKey, 'a2', { replaces: 'c' })
+        renewals[0] = { key: firstKey, claim: 'a2', ttlMs: HOUR_MS }
+        expect((await slotStore.renew(renewals)).map(({ is }) => is)).toEqual(renewals.map(() => 'renewed'))
+
+        const listedKeys: string[] = []
+        for await (const { key } of slotStore.list()) listedKeys.push(key)
+        expect(listedKeys).toEqual(expect.arrayContaining(keys))
+
+        // Frees all keys: by a withdrawal, a single release, a revocation, and concurrent releases.
+        await slotStore.withdraw(firstKey, 'a2')
+        expect(await slotStore.release(makeGrant(keys[1] ?? '', 'a'))).toEqual({ is: 'released' })
+        await slotStore.revoke(keys[2] ?? '', { force: true })
+        const releases = await Promise.all(keys.slice(3).map((key) => slotStore.release(makeGrant(key, 'a'))))
+        expect(releases.map(({ is }) => is)).toEqual(releases.map(() => 'released'))
       }
-      await cluster.moveSlot(hashSlot(prefix), operations, moved)
-      const after = await Promise.all(keys.map((key) => acquireOrThrow(together, key, 'z', { holder: 'me' })))
-      expect(after.every((token, i) => token > (tokens[i] ?? 0))).toBe(true)
+      await cluster.moveSlot(hashSlot(prefix), runEveryOperation, movedKeyCount)
+
+      const tokensAfterMove = await acquireAll('z')
+      expect(tokensAfterMove.every((token, i) => token > (tokens[i] ?? 0))).toBe(true)
     })
 
-    it('in a Cluster 210 leases with any names are acquired, renewed and released together', async () => {
-      const names = ['{', '}', '{}', '{a}b', '}{', '{{x}}y', 'a{b}c{d}', 'ä{ö}', ' ', '{ }']
-      const keys = [...names, ...Array.from({ length: 200 }, () => uniqueName())].map(
+    it('in a Cluster, 210 keys, some with braces, can be acquired, renewed and released concurrently', async () => {
+      const unusualNames = ['{', '}', '{}', '{a}b', '}{', '{{x}}y', 'a{b}c{d}', 'ä{ö}', ' ', '{ }']
+      const keys = [...unusualNames, ...Array.from({ length: 200 }, () => uniqueName())].map(
         (name) => `${uniqueName()}/${name}`,
       )
+
       const tokens = await Promise.all(keys.map((key) => acquireOrThrow(store, key, `claim of ${key}`)))
       expect(tokens.every(Number.isSafeInteger)).toBe(true)
-      const outcomes = await store.renew(keys.map((key) => ({ key, claim: `claim of ${key}`, ttlMs: HOUR_MS })))
-      expect(outcomes.every(({ is }) => is === 'renewed')).toBe(true)
-      const released = await Promise.all(keys.map((key) => store.release(makeGrant(key, `claim of ${key}`))))
-      expect(released.every(({ is }) => is === 'released')).toBe(true)
+
+      const renewals = await store.renew(keys.map((key) => ({ key, claim: `claim of ${key}`, ttlMs: HOUR_MS })))
+      expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
+
+      const releases = await Promise.all(keys.map((key) => store.release(makeGrant(key, `claim of ${key}`))))
+      expect(releases.every(({ is }) => is === 'released')).toBe(true)
     })
 
     it('acquires work after SCRIPT FLUSH on one shard', async () => {
@@ -168,121 +198,146 @@ describe('in a Cluster', () => {
     })
   })
 
-  it('with a prefix that has a part in braces, 256 renewals in a Cluster take two commands', async () => {
+  it('with a hash tag in the prefix, 256 renewals in a Cluster take two script calls', async () => {
     const { client, close } = await getClientKind('ioredis 6').cluster(cluster)
     const store = redisStore(client, { prefix: '{billing}:' })
-    const keys = Array.from({ length: 256 }, () => uniqueName())
+    const keys = Array.from({ length: 256 }, () => uniqueName()) // two full batches
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const { port } = await cluster.findSlotOwner(hashSlot('{billing}:'))
     await redisCli(port, 'config', 'resetstat')
+
     await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: 2 * HOUR_MS })))
+
     expect(await redisCli(port, 'info', 'commandstats')).toContain('cmdstat_evalsha:calls=2,')
     await store.close()
     await close()
   })
 
-  it('a client of one node gets an error that names Cluster clients, for a key on another node', async () => {
+  it('a standalone client that acquires a key of another node is told that it talks to a Cluster', async () => {
     const key = uniqueName()
     const owner = await cluster.findSlotOwner(hashSlot(`holdfast:${key}`))
     const client = new Redis({ port: cluster.ports.find((port) => port !== owner.port) ?? 0 })
+
     await expect(redisStore(client).acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringContaining('this client talks to one node of a Cluster'),
     })
+
     client.disconnect()
   })
 })
 
 describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_TIMEOUT_MS }, () => {
-  /** A lease with a waiter in the queue. The master of its shard is killed, and a replica takes over. */
-  async function takenOver(kind: ClientKind, ttlMs: number) {
+  /**
+   * Acquires a lease, and queues a waiter for it. Once the record has been replicated, kills the primary of its shard,
+   * and waits until the replica has taken over.
+   */
+  async function failOverDuringHold(kind: ClientKind, ttlMs: number) {
     const cluster = await RedisCluster.start({ replicas: true })
     const { client, close } = await kind.cluster(cluster)
     const store = redisStore(client)
-    const holds = createLeases({ store })
+    const leases = createLeases({ store })
     const key = uniqueName()
-    const full = `holdfast:${key}`
-    const { node, replica } = await cluster.findShard(hashSlot(full))
-    const lease = await holds.acquire(key, { ttlMs, renewEveryMs: 200 })
+    const redisKey = `holdfast:${key}`
+    const { node: primary, replica } = await cluster.findShard(hashSlot(redisKey))
+
+    const lease = await leases.acquire(key, { ttlMs, renewEveryMs: 200 })
     const waiter = await waitInQueue(client, key, 'b')
-    await waitUntil('the record on the replica', async () => (await readOf(replica, 'exists', full)) === '1')
-    await node.kill()
+    await waitUntil(
+      'the record on the replica',
+      async () => (await readFromReplica(replica, 'exists', redisKey)) === '1',
+    )
+    await primary.kill()
     await cluster.failOverTo(replica)
-    const end = async () => {
+
+    const cleanUp = async () => {
       await waiter.close()
-      await holds.close({ drainMs: 0 }).catch(() => {})
+      await leases.close({ drainMs: 0 }).catch(() => {})
       await close()
       await cluster.stop()
     }
-    return { lease, waiter, replica, servers: [...cluster.nodes, ...cluster.replicas], full, store, end }
+    return { lease, waiter, replica, servers: [...cluster.nodes, ...cluster.replicas], redisKey, store, cleanUp }
   }
 
-  /** Reads from a replica. */
-  const readOf = async ({ port }: RedisServer, ...command: string[]) => {
+  /** Without `readOnly`, a replica in a Cluster would redirect the command to its primary. */
+  const readFromReplica = async ({ port }: RedisServer, ...command: string[]) => {
     const client = new Redis({ port, readOnly: true })
-    const answer = String(await client.call(...(command as [string, ...string[]])))
+    const reply = String(await client.call(...(command as [string, ...string[]])))
     client.disconnect()
-    return answer
+    return reply
   }
 
   it.each(topologyClientKinds.filter(({ name }) => name !== 'node-redis 5'))(
     'when a replica takes over a shard, its leases are kept, and a release wakes the waiter: $name',
     async (kind) => {
-      const { lease, waiter, replica, servers, full, end } = await takenOver(kind, HOUR_MS)
-      let before = Number.POSITIVE_INFINITY
-      await waitUntil('a renewal on the new master', () => {
-        const left = lease.remainingMs
-        const isRenewed = left > before
-        before = left
+      const { lease, waiter, replica, servers, redisKey, cleanUp } = await failOverDuringHold(kind, HOUR_MS)
+
+      // Only a renewal makes the remaining time grow.
+      let previousMs = Number.POSITIVE_INFINITY
+      await waitUntil('a renewal on the new primary', () => {
+        const { remainingMs } = lease
+        const isRenewed = remainingMs > previousMs
+        previousMs = remainingMs
         return isRenewed
       })
       expect(lease.held).toBe(true)
-      // Without sharded Pub/Sub, a subscription on any node receives the message.
-      const [nodes, channels] = (await isRedis6()) ? [servers, 'channels'] : [[replica], 'shardchannels']
-      // node-redis moves a subscription without an event. A release before that costs a waiter one poll (G8).
-      await waitUntil('the subscription on the new master', async () =>
-        (await Promise.all(nodes.map(({ port }) => tryRedisCli(port, 'pubsub', channels)))).join().includes(full),
+
+      // Redis 6 has no sharded Pub/Sub, so there a subscription on any node receives the message.
+      const [nodes, subcommand] = (await isRedis6()) ? [servers, 'channels'] : [[replica], 'shardchannels']
+      // node-redis moves a subscription without emitting an event. A waiter would notice a release before that move
+      // only at its next poll (G8 in docs/guarantees.md), and this waiter never polls.
+      await waitUntil('the subscription on the new primary', async () =>
+        (await Promise.all(nodes.map(({ port }) => tryRedisCli(port, 'pubsub', subcommand)))).join().includes(redisKey),
       )
       await lease.release()
       expect(await waiter.token).toBeGreaterThan(lease.token)
-      await end()
+
+      await cleanUp()
     },
   )
 
-  it('node-redis 5 does not find a replica that took over: leases of its shard end at their deadline', async () => {
-    const { lease, store, end } = await takenOver(getClientKind('node-redis 5'), 10_000)
+  it('node-redis 5 does not find a promoted replica, so a lease on that shard is lost at its deadline', async () => {
+    const { lease, store, cleanUp } = await failOverDuringHold(getClientKind('node-redis 5'), 10_000)
+
     await waitUntil('the loss', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
-    const others = createLeases({ store, closeStore: false })
-    await expect(others.tryAcquire(lease.key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
-    await end()
+
+    const otherLeases = createLeases({ store, closeStore: false })
+    await expect(otherLeases.tryAcquire(lease.key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
+
+    await cleanUp()
   })
 })
 
 describe('a Cluster with a shard down', () => {
-  it('CLUSTERDOWN becomes a StoreError with outcome none', async () => {
-    const alone = await RedisServer.start('--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf')
-    const client = new Redis({ port: alone.port })
+  it('CLUSTERDOWN fails an acquire with outcome none, and the error points to CLUSTER INFO', async () => {
+    // No slots are assigned to this node, so it replies with CLUSTERDOWN.
+    const server = await RedisServer.start('--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf')
+    const client = new Redis({ port: server.port })
+
     await expect(redisStore(client).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringContaining('CLUSTER INFO'),
     })
+
     client.disconnect()
-    await alone.stop()
+    await server.stop()
   })
 })
 
 describe('through Sentinel', { timeout: FAILOVER_TEST_TIMEOUT_MS }, () => {
   it.concurrent.each(topologyClientKinds)(
-    'a failover through Sentinel keeps a lease, and its release wakes the waiter: $name',
+    'a lease survives a failover through Sentinel, and its release wakes the waiter: $name',
     async (kind) => {
       const replication = await RedisReplication.start()
-      const connected = await kind.sentinel(replication)
-      const store = redisStore(connected.client)
+      const connection = await kind.sentinel(replication)
+      const store = redisStore(connection.client)
       const leases = createLeases({ store })
       const key = uniqueName()
       const lease = await leases.acquire(key, { ttlMs: HOUR_MS, renewEveryMs: 200 })
-      const waiter = await waitInQueue(connected.client, key, 'b')
+      const waiter = await waitInQueue(connection.client, key, 'b')
+
+      // Replication is asynchronous, so the primary is killed only after the replica has the record.
       const [primary, replica] = replication.servers as [RedisServer, RedisServer]
       await waitUntil(
         'the record on the replica',
@@ -290,35 +345,44 @@ describe('through Sentinel', { timeout: FAILOVER_TEST_TIMEOUT_MS }, () => {
       )
       await primary.kill()
       await replication.failOverTo(replica)
+
       // Only a renewal makes the remaining time grow.
-      let leastMs = Number.POSITIVE_INFINITY
+      let lowestMs = Number.POSITIVE_INFINITY
       await waitUntil('a renewal on the new primary', async () => {
-        const remainingMs = (await store.inspect(key).catch(() => null))?.remainingMs ?? leastMs
-        leastMs = Math.min(leastMs, remainingMs)
-        return remainingMs > leastMs
+        const remainingMs = (await store.inspect(key).catch(() => null))?.remainingMs ?? lowestMs
+        lowestMs = Math.min(lowestMs, remainingMs)
+        return remainingMs > lowestMs
       })
       expect(lease.held).toBe(true)
+
       await lease.release()
       expect(await waiter.token).toBeGreaterThan(lease.token)
+
       await waiter.close()
       await leases.close()
-      await connected.close()
+      await connection.close()
       await replication.stop()
     },
   )
 
-  it('after a failover to a replica that lacks the grant, the holder learns of its loss, and the next token is bigger', async () => {
+  it('if a replica that missed the grant is promoted, the lease is lost, and the next token is higher', async () => {
     const primary = await RedisServer.start()
     const replica = await RedisServer.startReplicaOf(primary)
-    const client = new Redis({ port: primary.port })
-    await redisCli(replica.port, 'replicaof', 'no', 'one') // it gets no writes from now on
-    const token = await acquireOrThrow(redisStore(client), 'a', 'a')
-    const promoted = new Redis({ port: replica.port })
-    const after = redisStore(promoted)
-    expect(await after.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
-    expect(await acquireOrThrow(after, 'a', 'b')).toBeGreaterThan(token)
-    client.disconnect()
-    promoted.disconnect()
+    const primaryClient = new Redis({ port: primary.port })
+
+    // The test promotes the replica itself, before the grant, so that the grant is never replicated.
+    await redisCli(replica.port, 'replicaof', 'no', 'one')
+    const firstToken = await acquireOrThrow(redisStore(primaryClient), 'a', 'a')
+
+    const promotedClient = new Redis({ port: replica.port })
+    const promotedStore = redisStore(promotedClient)
+    expect(await promotedStore.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).toEqual([
+      { is: 'lost', reason: 'expired' },
+    ])
+    expect(await acquireOrThrow(promotedStore, 'a', 'b')).toBeGreaterThan(firstToken)
+
+    primaryClient.disconnect()
+    promotedClient.disconnect()
     await Promise.all([primary.stop(), replica.stop()])
   })
 })
