@@ -40,6 +40,8 @@ describe.each(clientKinds)('$name', (kind) => {
     await afterFlush(() => store.withdraw(key, 'a'))
 
     await afterFlush(() => acquireOrThrow(store, key, 'b'))
+    const firstListed = await afterFlush(() => store.list({ prefix: key })[Symbol.asyncIterator]().next())
+    expect(firstListed.value).toMatchObject({ key, claim: 'b' })
     expect(await afterFlush(() => store.release(makeGrant(key, 'b')))).toEqual({ is: 'released' })
     expect(await afterFlush(() => store.prune({ olderThanMs: 0 }))).toBeGreaterThanOrEqual(0)
 

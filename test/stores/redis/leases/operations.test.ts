@@ -165,6 +165,8 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (clientName) => {
     proxy.hang()
     await lease.release() // never rejects, and returns at the call timeout
     expect(lease.held).toBe(false)
+    // Healing the proxy also delivers the original release, so a free key alone would not prove the background work.
+    await waitUntil('the withdrawal', () => callsTo('withdraw').some(({ key }) => key === lease.key))
     proxy.heal()
     await waitUntil('the end of the lease', async () => (await directStore.inspect(lease.key))?.state === 'free')
 
