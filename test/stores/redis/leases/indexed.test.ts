@@ -206,7 +206,7 @@ describe('indexed records', () => {
     expect(indexedSteps).toBeGreaterThan(steps.length / 2)
   })
 
-  it('an indexed record is kept for its longest lease, and loses its indexes when all leases are released', async () => {
+  it('an indexed record is kept for its longest lease, and loses its indexes once all are released', async () => {
     const { store, redis, key } = await setUp()
     const claims = numberedClaims('claim', 60)
     for (const claim of claims) await acquireOrThrow(store, key, claim, { limit: 100, ttlMs: 600_000 })
