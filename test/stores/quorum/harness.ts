@@ -8,9 +8,9 @@ import {
   findOverlappingHolders,
   findStaleWrites,
   findTokenRegressions,
-  type TimedGrant as Granting,
   type HoldingPeriod,
   type RegisterWrite,
+  type TimedGrant,
 } from '../../faults/checkers.js'
 import { RedisServer, redisCli } from '../../servers/redis.js'
 import { realSleep } from '../../servers/waiting.js'
@@ -32,19 +32,19 @@ export interface QuorumConnection {
 /** Masters and their connections for the tests of one `describe`. All are closed afterwards. */
 export class QuorumFixture {
   #masters: Masters | undefined
-  readonly #closing: (() => unknown)[] = []
+  readonly #cleanups: (() => unknown)[] = []
 
-  /** `count` masters for all tests of this `describe`. */
+  /** Starts `count` masters, which all tests of the enclosing `describe` share. */
   static forSuite(count: number): QuorumFixture {
-    const quorums = new QuorumFixture()
+    const fixture = new QuorumFixture()
     beforeAll(async () => {
-      quorums.#masters = await Masters.start(count)
+      fixture.#masters = await Masters.start(count)
     })
     afterAll(async () => {
-      for (const close of quorums.#closing.reverse()) await close()
-      await quorums.#masters?.stop()
+      for (const close of fixture.#cleanups.reverse()) await close()
+      await fixture.#masters?.stop()
     })
-    return quorums
+    return fixture
   }
 
   get masters(): Masters {
@@ -53,18 +53,23 @@ export class QuorumFixture {
   }
 
   /**
-   * A quorum over all masters (or those of `ports`), each behind a proxy. The node timeout is long, for busy machines:
-   * tests of the timeout set their own.
+   * Connects a quorum to all masters (or to those of `ports`), each through a new proxy. The node timeout is long, so
+   * that a busy machine does not trigger it. Tests that need a timeout set their own.
    */
-  async connect(options: QuorumStoreOptions = {}, ports = this.masters.ports, make: QuorumFactory = quorumStore) {
+  async connect(
+    options: QuorumStoreOptions = {},
+    ports = this.masters.ports,
+    createQuorum: QuorumFactory = quorumStore,
+  ) {
     const proxies = await Promise.all(ports.map((port) => tcpProxy({ port })))
     const connected = await connectAll(
       getClientKind('ioredis 6'),
       proxies.map(({ port }) => port),
     )
     const nodes = connected.map(({ client }) => redisStore(client))
-    const store = make(nodes, { nodeTimeoutMs: 10_000, ...options })
-    this.#closing.push(async () => {
+    const store = createQuorum(nodes, { nodeTimeoutMs: 10_000, ...options })
+
+    this.#cleanups.push(async () => {
       await store.close()
       await Promise.all(connected.map(({ close }) => close()))
       await Promise.all(proxies.map((proxy) => proxy.close()))
@@ -75,12 +80,15 @@ export class QuorumFixture {
   /** Stores on the masters without proxies, for reading their records. */
   async connectDirectly(ports = this.masters.ports): Promise<LeaseStore[]> {
     const connected = await connectAll(getClientKind('ioredis 6'), ports)
-    this.#closing.push(() => Promise.all(connected.map(({ close }) => close())))
+    this.#cleanups.push(() => Promise.all(connected.map(({ close }) => close())))
     return connected.map(({ client }) => redisStore(client))
   }
 }
 
-/** Two registers on a separate server: one behind a fence, and one that accepts every write. */
+/**
+ * Two write logs on a separate server, as the resource that a lease protects. The `fenced` register rejects stale
+ * tokens, and the `plain` one accepts every write.
+ */
 export class Registers {
   readonly #server: RedisServer
   readonly #connected: ConnectedClient
@@ -99,7 +107,7 @@ export class Registers {
     return registers
   }
 
-  /** Writes to both. The fence may refuse: then it throws, after the plain register was written. */
+  /** Writes to the plain register, and then to the fenced one. Throws if the fence rejects the token. */
   async write(grant: Grant): Promise<void> {
     const line = `${grant.token} ${grant.holder}`
     await redisCli(this.#server.port, 'rpush', `plain of ${grant.key}`, line)
@@ -107,17 +115,17 @@ export class Registers {
     await this.#fence.run(grant, { script, keys: [`fenced of ${grant.key}`], args: [line] })
   }
 
-  /** The writes, in order. */
+  /** Returns the writes of the plain register and then those of the fenced one, each in their order. */
   async readWrites(key: string): Promise<RegisterWrite[]> {
-    const all: RegisterWrite[] = []
+    const writes: RegisterWrite[] = []
     for (const register of ['plain', 'fenced']) {
       const lines = (await redisCli(this.#server.port, 'lrange', `${register} of ${key}`, '0', '-1')).split('\n')
       for (const line of lines.filter(Boolean)) {
         const [token = '', holder = ''] = line.split(/ (.*)/)
-        all.push({ register, token: Number(token), holder })
+        writes.push({ register, token: Number(token), holder })
       }
     }
-    return all
+    return writes
   }
 
   async stop(): Promise<void> {
@@ -129,39 +137,42 @@ export class Registers {
 /** The history of one key in several processes, for the checkers. */
 export interface LeaseHistory {
   readonly periods: HoldingPeriod[]
-  readonly grants: Granting[]
+  readonly grants: TimedGrant[]
   /** The tokens of leases that ended before their write was answered. Only the fence orders such a write. */
   readonly lateTokens: number[]
 }
 
-/** Acquires the key repeatedly until the signal aborts, writes under it, and notes when the lease was valid. */
+/** Until the signal aborts, keeps acquiring the key and writing to the registers. Records each lease in `history`. */
 export async function runLeaseWorker(
   key: string,
   holder: string,
   store: LeaseStore,
   registers: Registers,
-  work: LeaseHistory,
+  history: LeaseHistory,
   signal: AbortSignal,
   options: { ttlMs: number; holdMs: number },
 ): Promise<void> {
   const leases = createLeases({ store, closeStore: false, holder, ttlMs: options.ttlMs })
   const nowUs = () => systemClock.monoMs() * 1_000
+
   while (!signal.aborted) {
     const askedUs = nowUs()
     try {
       const lease = await leases.acquire(key, { waitMs: 2_000, signal })
       const { token } = lease
-      work.grants.push({ granted: key, token, holder, askedUs, answeredUs: nowUs() })
+      history.grants.push({ granted: key, token, holder, askedUs, answeredUs: nowUs() })
+
       const fromUs = nowUs()
-      await registers.write(lease.grant).finally(() => lease.held || work.lateTokens.push(token))
-      const untilMs = systemClock.monoMs() + options.holdMs
+      await registers.write(lease.grant).finally(() => lease.held || history.lateTokens.push(token))
+
+      const releaseAtMs = systemClock.monoMs() + options.holdMs
       let untilUs: number | undefined
       // The time is read first, so that a stall cannot extend the period beyond the lease.
-      for (let atUs = nowUs(); lease.held && atUs < untilMs * 1_000; atUs = nowUs()) {
+      for (let atUs = nowUs(); lease.held && atUs < releaseAtMs * 1_000; atUs = nowUs()) {
         untilUs = atUs
         await realSleep(1)
       }
-      if (untilUs !== undefined) work.periods.push({ token, holder, fromUs, untilUs })
+      if (untilUs !== undefined) history.periods.push({ token, holder, fromUs, untilUs })
       await lease.release()
     } catch (error) {
       if (!(error instanceof HoldfastError) && !signal.aborted) throw error
@@ -171,24 +182,25 @@ export async function runLeaseWorker(
 }
 
 /** Checks that leases did not overlap, that tokens rose, and that the fence admitted no smaller token. */
-export async function expectSafeHistory(key: string, work: LeaseHistory, registers: Registers): Promise<void> {
-  const { periods, grants, lateTokens } = work
+export async function expectSafeHistory(key: string, history: LeaseHistory, registers: Registers): Promise<void> {
+  const { periods, grants, lateTokens } = history
   expect(findOverlappingHolders(periods)).toEqual([])
   expect(findTokenRegressions(grants)).toEqual([])
-  const written = await registers.readWrites(key)
-  expect(findStaleWrites(written, 'fenced')).toEqual([])
-  const inTime = written.filter(({ token }) => !lateTokens.includes(token))
-  expect(findStaleWrites(inTime, 'plain')).toEqual([])
+
+  const writes = await registers.readWrites(key)
+  expect(findStaleWrites(writes, 'fenced')).toEqual([])
+  const writesUnderLease = writes.filter(({ token }) => !lateTokens.includes(token))
+  expect(findStaleWrites(writesUnderLease, 'plain')).toEqual([])
 }
 
-/** Acquires a key that must be free. Gives the token. */
+/** Acquires a key that must be free, and returns the token. */
 export async function acquireOrThrow(store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<number> {
   const answer = await store.acquire(makeAcquireRequest(key, claim, { ttlMs }))
   if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
   return answer.token
 }
 
-/** The claims that the nodes keep for a key, by index. */
+/** The claim that holds the key on each node, or undefined where the key is free. */
 export const readClaims = (nodes: readonly LeaseStore[], key: string): Promise<(string | undefined)[]> =>
   Promise.all(
     nodes.map(async (node) => {

@@ -3,7 +3,6 @@
 import { RedisServer } from '../../servers/redis.js'
 import type { ClientKind, ConnectedClient } from '../redis/clients.js'
 
-/** Independent masters. */
 export class Masters {
   readonly servers: readonly RedisServer[]
 
@@ -15,7 +14,7 @@ export class Masters {
     return new Masters(await Promise.all(Array.from({ length: count }, () => RedisServer.start())))
   }
 
-  /** Lets this process end while they run. */
+  /** Lets this process exit while the servers are still running. */
   unref(): void {
     for (const server of this.servers) server.unref()
   }

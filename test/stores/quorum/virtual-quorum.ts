@@ -1,4 +1,7 @@
-// A few servers, and clients that each reach them over a network of their own, in virtual time.
+// A quorum of memory stores in virtual time. Each client has its own connection to each server, so a test can delay or
+// lose the requests of one client to one node. Unless a test names another key, all calls use the key 'k'.
+//
+// A node's grant to a claim is a vote, and a claim holds the lease once it has the votes of a majority.
 import { expect } from 'vitest'
 import type {
   AcquireRequest,
@@ -13,7 +16,7 @@ import { type QuorumStoreOptions, quorumStore } from '../../../src/stores/quorum
 import { type FaultyStore, faultyStore, seededRandom, VirtualClock } from '../../../src/testing/index.js'
 import { withoutTimeouts } from '../../client/fixture.js'
 
-/** How a quorum is made out of its nodes: the real one, or a naive one that must fail. */
+/** Builds a quorum from its nodes: `quorumStore`, or a naive quorum that is expected to fail the test. */
 export type QuorumFactory = (stores: readonly LeaseStore[], options: QuorumStoreOptions) => LeaseStore
 
 export const TTL_MS = 10_000
@@ -24,22 +27,22 @@ export class VirtualServer {
   readonly id: string
   readonly #clock: VirtualClock
   #inner: LeaseStore
-  #bornMs: number
+  #startedAtMs: number
 
   constructor(id: string, clock: VirtualClock) {
     this.id = id
     this.#clock = clock
     this.#inner = memoryStore({ clock })
-    this.#bornMs = clock.monoMs() - 10 * TTL_MS
+    // Long enough ago that `waitAfterLossMs` does not treat the server as restarted.
+    this.#startedAtMs = clock.monoMs() - 10 * TTL_MS
   }
 
-  /** It stops and starts again without its data. */
   restartEmpty(): void {
     this.#inner = memoryStore({ clock: this.#clock })
-    this.#bornMs = this.#clock.monoMs()
+    this.#startedAtMs = this.#clock.monoMs()
   }
 
-  /** A connection to it. */
+  /** Returns a connection without faults, which keeps working after a restart. */
   connect(): LeaseStore {
     const inner = () => this.#inner
     return {
@@ -55,7 +58,7 @@ export class VirtualServer {
       revoke: (key, options) => inner().revoke(key, options),
       close: async () => {},
       serverId: async () => this.id,
-      keptForMs: async () => this.#clock.monoMs() - this.#bornMs,
+      keptForMs: async () => this.#clock.monoMs() - this.#startedAtMs,
     }
   }
 
@@ -63,7 +66,7 @@ export class VirtualServer {
     return this.#inner.inspect(key)
   }
 
-  /** The claim that holds the key here. */
+  /** The claim that holds the key on this server. */
   async holder(key = 'k'): Promise<string | undefined> {
     const record = await this.inspect(key)
     return record?.state === 'held' ? record.claim : undefined
@@ -75,17 +78,22 @@ export interface ClientOptions extends QuorumStoreOptions {
   answersLate?: boolean
 }
 
-/** One process: a connection to each server, each with faults of its own, and the quorum over them. */
+/** One process, with a faulty connection to each server and a quorum store on top of those connections. */
 export class VirtualClient {
   readonly connections: readonly FaultyStore[]
   readonly store: LeaseStore
   readonly #clock: VirtualClock
 
-  constructor(servers: readonly VirtualServer[], clock: VirtualClock, make: QuorumFactory, given: ClientOptions) {
-    const { answersLate = false, ...options } = given
+  constructor(
+    servers: readonly VirtualServer[],
+    clock: VirtualClock,
+    createQuorum: QuorumFactory,
+    clientOptions: ClientOptions,
+  ) {
+    const { answersLate = false, ...options } = clientOptions
     this.#clock = clock
     this.connections = servers.map((server) => faultyStore(server.connect(), { clock }))
-    this.store = make(answersLate ? this.connections.map(withoutTimeouts) : this.connections, {
+    this.store = createQuorum(answersLate ? this.connections.map(withoutTimeouts) : this.connections, {
       clock,
       nodeTimeoutMs: NODE_TIMEOUT_MS,
       closeStores: false,
@@ -93,32 +101,34 @@ export class VirtualClient {
     })
   }
 
-  makeAcquireRequest(claim: string, over: Partial<AcquireRequest> = {}): AcquireRequest {
-    return { key: 'k', claim, holder: `holder of ${claim}`, ttlMs: TTL_MS, ...over }
+  makeAcquireRequest(claim: string, overrides: Partial<AcquireRequest> = {}): AcquireRequest {
+    return { key: 'k', claim, holder: `holder of ${claim}`, ttlMs: TTL_MS, ...overrides }
   }
 
-  /** Lets time pass until the promise settles. Gives its value or error, and how long it took. */
-  async advanceUntilSettled<T>(answer: Promise<T>): Promise<{ answer: T | Error; tookMs: number }> {
+  /** Advances the clock until the promise settles. Returns its value or error, and how long it took. */
+  async advanceUntilSettled<T>(promise: Promise<T>): Promise<{ answer: T | Error; tookMs: number }> {
     const startMs = this.#clock.monoMs()
-    const either = answer.catch((error: Error) => error)
-    const got = await this.#clock.advanceUntil(either)
-    return { answer: got, tookMs: this.#clock.monoMs() - startMs }
+    const valueOrError = promise.catch((error: Error) => error)
+    const answer = await this.#clock.advanceUntil(valueOrError)
+    return { answer, tookMs: this.#clock.monoMs() - startMs }
   }
 
+  /** Returns an error instead of throwing it. */
   async acquire(
     claim: string,
-    over: Partial<AcquireRequest> = {},
+    overrides: Partial<AcquireRequest> = {},
     call?: CallOptions,
   ): Promise<Granted | Refused | Error> {
-    return (await this.advanceUntilSettled(this.store.acquire(this.makeAcquireRequest(claim, over), call))).answer
+    return (await this.advanceUntilSettled(this.store.acquire(this.makeAcquireRequest(claim, overrides), call))).answer
   }
 
-  async acquireOrThrow(claim: string, over: Partial<AcquireRequest> = {}): Promise<Granted> {
-    const answer = await this.acquire(claim, over)
+  async acquireOrThrow(claim: string, overrides: Partial<AcquireRequest> = {}): Promise<Granted> {
+    const answer = await this.acquire(claim, overrides)
     if (answer instanceof Error || answer.is !== 'granted') throw new Error(`not granted: ${formatAnswer(answer)}`)
     return answer
   }
 
+  /** Returns the outcome as a string, such as 'renewed' or 'lost: revoked'. */
   async renew(claim: string): Promise<string> {
     const { answer } = await this.advanceUntilSettled(this.store.renew([{ key: 'k', claim, ttlMs: TTL_MS }]))
     if (answer instanceof Error) throw answer
@@ -126,6 +136,7 @@ export class VirtualClient {
     return outcome?.is === 'lost' ? `lost: ${outcome.reason}` : (outcome?.is ?? 'nothing')
   }
 
+  /** Returns the outcome as a string, such as 'released'. Nodes go by the claim, so the token is arbitrary. */
   async release(claim: string): Promise<string> {
     const grant = { key: 'k', claim, token: 1, holder: claim }
     const { answer } = await this.advanceUntilSettled(this.store.release(grant))
@@ -133,7 +144,7 @@ export class VirtualClient {
     return answer.is === 'lost' ? `lost: ${answer.reason}` : answer.is
   }
 
-  /** Cuts the connection to these servers: requests stay on their way. */
+  /** Holds back the requests to these servers, until `healConnections` delivers them. */
   hangConnections(...indexes: number[]): void {
     for (const index of indexes) this.connections[index]?.hang()
   }
@@ -148,29 +159,38 @@ export const formatAnswer = (value: unknown) =>
 
 /** Servers and clients that share one clock. */
 export function createVirtualQuorum(
-  nodes: number,
-  make: QuorumFactory = quorumStore,
+  nodeCount: number,
+  createQuorum: QuorumFactory = quorumStore,
   options: QuorumStoreOptions = {},
 ) {
   const clock = new VirtualClock()
-  const servers = Array.from({ length: nodes }, (_, i) => new VirtualServer(`server ${i}`, clock))
-  let clients = 0
-  const client = (over: ClientOptions & { indexes?: readonly number[] } = {}) => {
-    const { indexes = servers.map((_, i) => i), ...given } = over
-    const reached = indexes.flatMap((index) => servers[index] ?? [])
-    return new VirtualClient(reached, clock, make, { random: seededRandom(++clients), ...options, ...given })
+  const servers = Array.from({ length: nodeCount }, (_, i) => new VirtualServer(`server ${i}`, clock))
+
+  let clientCount = 0
+  /** Creates a client whose nodes are all servers, or those of `indexes`. */
+  const client = (overrides: ClientOptions & { indexes?: readonly number[] } = {}) => {
+    const { indexes = servers.map((_, i) => i), ...clientOptions } = overrides
+    const clientServers = indexes.flatMap((index) => servers[index] ?? [])
+    return new VirtualClient(clientServers, clock, createQuorum, {
+      random: seededRandom(++clientCount),
+      ...options,
+      ...clientOptions,
+    })
   }
+
+  /** The claim that holds the key on each server, or undefined where the key is free. */
   const holders = async () => Promise.all(servers.map((server) => server.holder()))
-  /** Which claims a majority of the servers keeps. */
-  const majorityHolds = async () => {
-    const all = await holders()
-    const claims = [...new Set(all)].filter((claim) => claim !== undefined)
-    return claims.filter((claim) => all.filter((other) => other === claim).length > nodes / 2)
+  /** The claims that hold the key on a majority of the servers. */
+  const majorityHolders = async () => {
+    const claimByServer = await holders()
+    const claims = [...new Set(claimByServer)].filter((claim) => claim !== undefined)
+    return claims.filter((claim) => claimByServer.filter((other) => other === claim).length > nodeCount / 2)
   }
-  return { clock, servers, client, holders, majorityHolds }
+
+  return { clock, servers, client, holders, majorityHolders }
 }
 
-/** The token that a server knows. */
+/** The key's latest token on a server. */
 export async function readToken(server: VirtualServer | undefined): Promise<number | undefined> {
   return (await server?.inspect())?.token
 }
@@ -178,5 +198,6 @@ export async function readToken(server: VirtualServer | undefined): Promise<numb
 export const isGranted = (answer: Granted | Refused | Error): answer is Granted =>
   !(answer instanceof Error) && answer.is === 'granted'
 
+/** The outcome `none` promises that the request had no effect. With `unknown`, it may have been applied. */
 export const expectStoreError = (answer: unknown, outcome: 'none' | 'unknown') =>
   expect(answer).toMatchObject({ code: 'STORE_ERROR', outcome })

@@ -14,36 +14,48 @@ import { connectAll, Masters } from '../masters.js'
 
 vi.setConfig({ maxConcurrency: 40 })
 
-/** The suite of the Redis store covers each client, and the other tests of quorums have five masters. */
+/**
+ * Only the soak tries every client library, on five masters. The Redis store's suite already covers each library, and
+ * the other quorum tests use five masters.
+ */
 const soakKinds = process.env.HOLDFAST_SOAK === '1' ? clientKinds : []
-const quorums = [[3, getClientKind('node-redis 6')] as const, ...soakKinds.map((kind) => [5, kind] as const)]
+const setups = [[3, getClientKind('node-redis 6')] as const, ...soakKinds.map((kind) => [5, kind] as const)]
 
-for (const [count, kind] of quorums) {
-  describe(`${count} masters, ${kind.name}`, () => {
+for (const [masterCount, kind] of setups) {
+  describe(`${masterCount} masters, ${kind.name}`, () => {
     let masters: Masters
     let connected: ConnectedClient[] = []
-    let cases = 0
+    let caseCount = 0
     beforeAll(async () => {
-      masters = await Masters.start(count)
+      masters = await Masters.start(masterCount)
       connected = await connectAll(kind, masters.ports)
     })
     afterAll(async () => {
       await Promise.all(connected.map(({ close }) => close()))
       await masters?.stop()
     })
+
     defineServerConformanceTests({
-      name: `quorum of ${count} Redis masters`,
+      name: `quorum of ${masterCount} Redis masters`,
       create() {
-        const prefix = `case ${cases++}:` // cases run side by side, and pruning is for all keys of a store
-        const open = () => connected.map(({ client }) => redisStore(client, { prefix }))
-        const nodes = open()
+        // Each case needs its own prefix, because cases run concurrently and pruning affects all keys of a store.
+        const prefix = `case ${caseCount++}:`
+        const openNodes = () => connected.map(({ client }) => redisStore(client, { prefix }))
+        const nodes = openNodes()
         const prune = () => Promise.all(nodes.map((node) => node.prune({ olderThanMs: 0 })))
-        const slow = Math.floor(systemRandom.unit() * count)
+
+        const laggingIndex = Math.floor(systemRandom.unit() * masterCount)
         const connect = (node: LeaseStore, index: number) =>
-          index === slow ? withRandomLag(node, systemClock, systemRandom) : node
-        // No case is about a node's timeout, and forty at a time on a busy machine make any node slow.
-        const quorum = (of: typeof nodes) => quorumStore(of.map(connect), { nodeTimeoutMs: 20_000 })
-        return { store: quorum(nodes), open: () => quorum(open()), passMs: realSleep, ttlMs: 4_000, prune }
+          index === laggingIndex ? withRandomLag(node, systemClock, systemRandom) : node
+        // No case tests the node timeout, and forty concurrent cases on a busy machine make any node slow.
+        const createQuorum = (stores: typeof nodes) => quorumStore(stores.map(connect), { nodeTimeoutMs: 20_000 })
+        return {
+          store: createQuorum(nodes),
+          open: () => createQuorum(openNodes()),
+          passMs: realSleep,
+          ttlMs: 4_000,
+          prune,
+        }
       },
       cases: extendedConformance.filter(({ needs = [] }) => !needs.includes('fair')),
       complete: true,

@@ -6,17 +6,18 @@ import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { runConformance, seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 
-for (const nodes of [1, 2, 3, 4, 5]) {
+for (const nodeCount of [1, 2, 3, 4, 5]) {
   runConformance({
     describe,
     it,
-    name: `quorum of ${nodes}`,
+    name: `quorum of ${nodeCount}`,
     create() {
       const clock = new VirtualClock()
-      const stores = Array.from({ length: nodes }, () => memoryStore({ clock }))
+      const stores = Array.from({ length: nodeCount }, () => memoryStore({ clock }))
       return {
-        // No node lags here. Under another name, the quorum has to meet the exact expectations of all other stores.
-        store: { ...quorumStore(stores, { clock, random: seededRandom(nodes) }), name: 'quorum in lockstep' },
+        // The suite allows for lagging nodes in a store named 'quorum'. No node lags here, so the store gets another
+        // name, and has to meet the same expectations as all other stores.
+        store: { ...quorumStore(stores, { clock, random: seededRandom(nodeCount) }), name: 'quorum in lockstep' },
         passMs: (ms) => clock.advance(ms),
         prune: () => stores.map((store) => store.prune({ olderThanMs: 0 })),
       }

@@ -20,40 +20,42 @@ const DAY_MS = 86_400_000
 const WAIT_MS_MAX = 600_000
 
 interface QuorumFaults {
-  /** Wraps the quorum, to give it a bug. */
-  readonly flaw?: (store: LeaseStore) => LeaseStore
+  /** Wraps the quorum in a store that has a bug. */
+  readonly injectBug?: (store: LeaseStore) => LeaseStore
   readonly laggingNodes?: 'one' | 'all'
 }
 
-/** Runs the cases on three to five nodes, and describes the failures. */
-async function failures(
+/** Runs the cases on three to five nodes, depending on the seed. Returns a message for each failed case. */
+async function runCases(
   seed: number,
   cases: readonly ConformanceCase[],
-  { flaw = (store) => store, laggingNodes = 'one' }: QuorumFaults = {},
+  { injectBug = (store) => store, laggingNodes = 'one' }: QuorumFaults = {},
 ): Promise<string[]> {
   const clock = new VirtualClock()
   const random = seededRandom(seed)
-  const prompt = (node: LeaseStore) =>
+  const withShortLatency = (node: LeaseStore) =>
     faultyStore(node, { clock, faults: () => ({ delayBeforeMs: 0.5, delayAfterMs: random.unit() }) })
   const passMs = (ms: number) => {
     expect(ms, 'the time that the case waits').toBeLessThanOrEqual(WAIT_MS_MAX)
     return sleep(clock, ms)
   }
+
   const create = () => {
     const nodes = Array.from({ length: 3 + (seed % 3) }, () => memoryStore({ clock }))
-    const slow = nodes[Math.floor(random.unit() * nodes.length)]
+    const laggingNode = nodes[Math.floor(random.unit() * nodes.length)]
     const connect = (node: LeaseStore) =>
-      laggingNodes === 'all' || node === slow ? withRandomLag(node, clock, random) : prompt(node)
-    const open = () => flaw(quorumStore(nodes.map(connect), { clock, random, closeStores: false }))
+      laggingNodes === 'all' || node === laggingNode ? withRandomLag(node, clock, random) : withShortLatency(node)
+    const open = () => injectBug(quorumStore(nodes.map(connect), { clock, random, closeStores: false }))
     const prune = () => nodes.map((node) => node.prune({ olderThanMs: 0 }))
     return { store: open(), open, prune, passMs }
   }
+
   const results = await clock.advanceUntil(checkConformance(create, cases), DAY_MS)
   return results.flatMap((result) => (result.outcome === 'failed' ? [`${result.case.id}: ${result.error}`] : []))
 }
 
 it.each(SEEDS)('a quorum with a lagging node passes every conformance case (seed %i)', async (seed) => {
-  expect(await failures(seed, extendedConformance)).toEqual([])
+  expect(await runCases(seed, extendedConformance)).toEqual([])
 })
 
 it.each(['one', 'all'] as const)(
@@ -62,41 +64,46 @@ it.each(['one', 'all'] as const)(
     const cases = extendedConformance.filter(({ id }) => id === 'G13-remaining-is-an-upper-bound')
     expect(cases).toHaveLength(1)
 
-    const failed: string[] = []
+    const failures: string[] = []
     for (let seed = 1; seed <= 300; seed++) {
-      for (const failure of await failures(seed, cases, { laggingNodes })) failed.push(`seed ${seed}: ${failure}`)
+      for (const failure of await runCases(seed, cases, { laggingNodes })) failures.push(`seed ${seed}: ${failure}`)
     }
 
-    expect(failed).toEqual([])
+    expect(failures).toEqual([])
   },
 )
 
-/** Runs a case on a quorum that grants instead of its nth refusal of a held key. Undefined if there are fewer. */
-async function failuresWithSecondGrant(one: ConformanceCase, nth: number): Promise<string[] | undefined> {
-  let refusals = 0
-  const flaw = (store: LeaseStore): LeaseStore => ({
+/**
+ * Runs a case on a quorum whose nth refusal of a held key becomes a grant. Returns the failures, or undefined if the
+ * case has fewer than n such refusals.
+ */
+async function runWithSecondGrant(testCase: ConformanceCase, nth: number): Promise<string[] | undefined> {
+  let refusalCount = 0
+  const injectBug = (store: LeaseStore): LeaseStore => ({
     ...store,
     async acquire(request, call) {
       const answer = await store.acquire(request, call)
-      const isNth = answer.is === 'held' && answer.because === 'held' && ++refusals === nth
+      const isNth = answer.is === 'held' && answer.because === 'held' && ++refusalCount === nth
       return isNth ? { is: 'granted', token: answer.token + 1, ttlMs: request.ttlMs } : answer
     },
   })
-  const failed = await failures(nth, [one], { flaw })
-  return refusals >= nth ? failed : undefined
+
+  const failures = await runCases(nth, [testCase], { injectBug })
+  return refusalCount >= nth ? failures : undefined
 }
 
-it('with a lagging node, a case fails if any one of its refusals becomes a second grant', async () => {
-  const caught = new Set<string>()
-  for (const one of extendedConformance) {
+it('with a lagging node, a conformance case fails if any one of its refusals becomes a second grant', async () => {
+  const detectingCaseIds = new Set<string>()
+  for (const testCase of extendedConformance) {
     for (let nth = 1; ; nth++) {
-      const failed = await failuresWithSecondGrant(one, nth)
-      if (failed === undefined) break
-      expect(failed, `refusal ${nth} of ${one.id}`).toEqual([
+      const failures = await runWithSecondGrant(testCase, nth)
+      if (failures === undefined) break
+      expect(failures, `refusal ${nth} of ${testCase.id}`).toEqual([
         expect.stringMatching(/should be refused|number of grants among/),
       ])
-      caught.add(one.id)
+      detectingCaseIds.add(testCase.id)
     }
   }
-  expect([...caught]).toEqual(expect.arrayContaining(['G1-keys-are-independent', 'G1-one-of-many']))
+
+  expect([...detectingCaseIds]).toEqual(expect.arrayContaining(['G1-keys-are-independent', 'G1-one-of-many']))
 })

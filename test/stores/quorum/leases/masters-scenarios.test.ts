@@ -1,4 +1,5 @@
-// Failure scenarios on real masters. The quorum must pass each, and a naive quorum with the matching flaw must fail it.
+// Failure scenarios on real Redis masters. The quorum must pass each. A naive quorum with the matching flaw must fail
+// it, which shows that the scenario can detect that flaw.
 import { describe, expect, it, vi } from 'vitest'
 import { systemClock } from '../../../../src/index.js'
 import type { Granted, LeaseStore, Refused } from '../../../../src/protocol/contract.js'
@@ -12,160 +13,190 @@ import { createNaiveQuorumFactory, KNOWN_FLAWS, NO_FLAWS } from './naive.js'
 vi.setConfig({ maxConcurrency: 20 })
 
 type Answer = Granted | Refused | Error
-const ask = (store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<Answer> =>
+
+/** Returns an error instead of throwing it. */
+const attemptAcquire = (store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<Answer> =>
   store.acquire(makeAcquireRequest(key, claim, { ttlMs })).catch((error: Error) => error)
 const isGranted = (answer: Answer) => !(answer instanceof Error) && answer.is === 'granted'
 
-const quorums = QuorumFixture.forSuite(5)
-const reach = async (make: QuorumFactory, nodeTimeoutMs: number, nodes = 5): Promise<QuorumConnection> => {
-  const made = await quorums.connect({ nodeTimeoutMs }, quorums.masters.ports.slice(0, nodes), make)
-  for (const node of made.nodes) await node.inspect('warm-up')
-  await ask(made.store, uniqueName('warm-up'), 'warm-up')
-  return made
+const fixture = QuorumFixture.forSuite(5)
+
+/** Connects to the first `nodeCount` masters, and uses each connection before a scenario disturbs it. */
+async function connect(createQuorum: QuorumFactory, nodeTimeoutMs: number, nodeCount = 5): Promise<QuorumConnection> {
+  const connection = await fixture.connect({ nodeTimeoutMs }, fixture.masters.ports.slice(0, nodeCount), createQuorum)
+  for (const node of connection.nodes) await node.inspect('warm-up')
+  await attemptAcquire(connection.store, uniqueName('warm-up'), 'warm-up')
+  return connection
 }
-const cut = ({ proxies }: QuorumConnection, ...indexes: number[]) => {
+
+const hangProxies = ({ proxies }: QuorumConnection, ...indexes: number[]) => {
   for (const index of indexes) proxies[index]?.hang()
 }
 
 interface Scenario {
   readonly title: string
   readonly flaw: keyof typeof KNOWN_FLAWS
-  /** Whether it restarts masters. The other scenarios only disturb their own proxies, and run side by side. */
-  readonly restarts?: boolean
-  run(make: QuorumFactory): Promise<void>
+  /** The other scenarios only disturb their own proxies, so they can run concurrently. */
+  readonly restartsMasters?: boolean
+  run(createQuorum: QuorumFactory): Promise<void>
 }
 
 const scenarios: Scenario[] = [
   {
-    title: 'the network splits into two and three nodes, and the two are no majority',
-    flaw: 'counts over the servers that answer',
-    async run(make) {
-      const [one, two] = [await reach(make, 4_000), await reach(make, 10_000)]
-      cut(one, 2, 3, 4)
-      cut(two, 0, 1)
+    title: 'after a partition into two and three nodes, only the side with three is granted',
+    flaw: 'counts only the nodes that respond',
+    async run(createQuorum) {
+      const minoritySide = await connect(createQuorum, 4_000)
+      const majoritySide = await connect(createQuorum, 10_000)
+      hangProxies(minoritySide, 2, 3, 4)
+      hangProxies(majoritySide, 0, 1)
       const key = uniqueName()
-      expect(isGranted(await ask(one.store, key, 'a'))).toBe(false)
-      expect(isGranted(await ask(two.store, key, 'b'))).toBe(true)
+
+      expect(isGranted(await attemptAcquire(minoritySide.store, key, 'a'))).toBe(false)
+      expect(isGranted(await attemptAcquire(majoritySide.store, key, 'b'))).toBe(true)
     },
   },
   {
-    title: 'two of four nodes are no majority, three are',
-    flaw: 'a majority is half',
-    async run(make) {
-      const [one, two] = [await reach(make, 4_000, 4), await reach(make, 4_000, 4)]
-      cut(one, 0, 1)
-      cut(two, 2, 3)
+    title: 'two of four nodes are not a majority, but three are',
+    flaw: 'treats half as a majority',
+    async run(createQuorum) {
+      const clientA = await connect(createQuorum, 4_000, 4)
+      const clientB = await connect(createQuorum, 4_000, 4)
+      hangProxies(clientA, 0, 1)
+      hangProxies(clientB, 2, 3)
       const key = uniqueName()
-      const answers = [await ask(one.store, key, 'a'), await ask(two.store, key, 'b')]
+
+      const answers = [await attemptAcquire(clientA.store, key, 'a'), await attemptAcquire(clientB.store, key, 'b')]
       expect(answers.filter(isGranted)).toEqual([])
-      const three = await reach(make, 10_000, 4)
-      cut(three, 3)
-      expect(isGranted(await ask(three.store, uniqueName(), 'c'))).toBe(true)
+
+      const clientC = await connect(createQuorum, 10_000, 4)
+      hangProxies(clientC, 3)
+      expect(isGranted(await attemptAcquire(clientC.store, uniqueName(), 'c'))).toBe(true)
     },
   },
   {
     title: 'the votes of a claim without a majority are undone before they expire',
-    flaw: 'withdraws nothing',
-    async run(make) {
-      const [holder, other] = [await reach(make, 10_000), await reach(make, 10_000)]
+    flaw: 'never withdraws a claim',
+    async run(createQuorum) {
+      const holder = await connect(createQuorum, 10_000)
+      const contender = await connect(createQuorum, 10_000)
       const key = uniqueName()
-      cut(holder, 3, 4)
-      expect(isGranted(await ask(holder.store, key, 'holder'))).toBe(true)
-      for (const index of [0, 1, 2]) other.proxies[index]?.slow(100, 'toClient') // the votes of 3 and 4 come first
-      expect(await ask(other.store, key, 'other')).toMatchObject({ is: 'held' })
-      await waitUntil('nothing of it', async () => !(await readClaims(other.nodes, key)).includes('other'), 10_000)
+      hangProxies(holder, 3, 4)
+      expect(isGranted(await attemptAcquire(holder.store, key, 'holder'))).toBe(true)
+
+      // The votes of nodes 3 and 4 arrive before the refusals.
+      for (const index of [0, 1, 2]) contender.proxies[index]?.slow(100, 'toClient')
+      expect(await attemptAcquire(contender.store, key, 'other')).toMatchObject({ is: 'held' })
+
+      const areVotesUndone = async () => !(await readClaims(contender.nodes, key)).includes('other')
+      await waitUntil('the votes to be undone', areVotesUndone, 10_000)
     },
   },
   {
-    title: 'after nodes disagreed about a token, any later majority grants a greater one',
-    flaw: 'writes nothing back',
-    async run(make) {
-      const one = await reach(make, 10_000, 3)
+    title: 'after nodes disagreed about a token, a different majority still grants a greater one',
+    flaw: 'never writes the token back',
+    async run(createQuorum) {
+      const firstHolder = await connect(createQuorum, 10_000, 3)
       const key = uniqueName()
-      const far = 2 ** 52
-      await one.nodes[0]?.acquire(makeAcquireRequest(key, 'x', { tokenFloor: far }))
-      await one.nodes[0]?.withdraw(key, 'x')
-      one.proxies[2]?.hang()
-      const first = await acquireOrThrow(one.store, key, 'a')
-      expect(first).toBeGreaterThan(far)
-      await one.store.release(makeGrant(key, 'a', first))
-      const two = await reach(make, 10_000, 3)
-      two.proxies[0]?.hang()
-      await waitUntil('the release', async () => (await two.nodes[1]?.inspect(key))?.state === 'free')
-      expect(await acquireOrThrow(two.store, key, 'b')).toBeGreaterThan(first)
+      // Only node 0 has seen this token, which is far above any that a client proposes from its clock.
+      const highToken = 2 ** 52
+      await firstHolder.nodes[0]?.acquire(makeAcquireRequest(key, 'x', { tokenFloor: highToken }))
+      await firstHolder.nodes[0]?.withdraw(key, 'x')
+
+      firstHolder.proxies[2]?.hang()
+      const firstToken = await acquireOrThrow(firstHolder.store, key, 'a')
+      expect(firstToken).toBeGreaterThan(highToken)
+      await firstHolder.store.release(makeGrant(key, 'a', firstToken))
+
+      // The next majority does not include node 0.
+      const nextHolder = await connect(createQuorum, 10_000, 3)
+      nextHolder.proxies[0]?.hang()
+      await waitUntil('the release', async () => (await nextHolder.nodes[1]?.inspect(key))?.state === 'free')
+      expect(await acquireOrThrow(nextHolder.store, key, 'b')).toBeGreaterThan(firstToken)
     },
   },
   {
-    title: 'a majority that answers after 120 % of the ttl is a failure',
-    flaw: 'never looks at the time',
-    async run(make) {
-      const one = await reach(make, 10_000)
-      for (const proxy of one.proxies.slice(0, 3)) proxy.slow(600, 'toClient')
-      expect(await ask(one.store, uniqueName(), 'a', 500)).toMatchObject({ code: 'STORE_ERROR' })
+    title: 'an acquire fails if its majority responds only after the TTL',
+    flaw: 'ignores the elapsed time',
+    async run(createQuorum) {
+      const { store, proxies } = await connect(createQuorum, 10_000)
+      const ttlMs = 500
+      for (const proxy of proxies.slice(0, 3)) proxy.slow(ttlMs + 100, 'toClient')
+
+      expect(await attemptAcquire(store, uniqueName(), 'a', ttlMs)).toMatchObject({ code: 'STORE_ERROR' })
     },
   },
   {
-    title: 'a node that hangs is not waited for',
-    flaw: 'waits for all',
-    async run(make) {
-      const one = await reach(make, 12_000)
-      cut(one, 1)
+    title: 'an acquire does not wait for a hung node',
+    flaw: 'waits for all nodes',
+    async run(createQuorum) {
+      const contender = await connect(createQuorum, 12_000)
+      hangProxies(contender, 1)
       const startMs = systemClock.monoMs()
-      expect(isGranted(await ask(one.store, uniqueName(), 'a'))).toBe(true)
-      expect(systemClock.monoMs() - startMs).toBeLessThan(10_000) // not one node timeout
+
+      expect(isGranted(await attemptAcquire(contender.store, uniqueName(), 'a'))).toBe(true)
+
+      expect(systemClock.monoMs() - startMs).toBeLessThan(10_000) // less than the node timeout
     },
   },
   {
     title: 'a lease that a majority has lost is not restored',
-    flaw: 'heals whatever the others say',
-    restarts: true,
-    async run(make) {
-      const one = await reach(make, 10_000)
+    flaw: 'heals without a majority',
+    restartsMasters: true,
+    async run(createQuorum) {
+      const { store, nodes } = await connect(createQuorum, 10_000)
       const key = uniqueName()
-      await acquireOrThrow(one.store, key, 'a')
-      await waitUntil('the grant everywhere', async () =>
-        (await readClaims(one.nodes, key)).every((claim) => claim === 'a'),
+      await acquireOrThrow(store, key, 'a')
+      await waitUntil('the grant on every node', async () =>
+        (await readClaims(nodes, key)).every((claim) => claim === 'a'),
       )
+
       for (const index of [0, 1, 2]) {
-        await quorums.masters.at(index).kill()
-        await quorums.masters.at(index).start()
+        await fixture.masters.at(index).kill()
+        await fixture.masters.at(index).start()
       }
-      const [outcome] = await waitUntil('an answer', async () => {
-        const outcomes = await one.store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]).catch(() => [])
+      const [outcome] = await waitUntil('a renewal with a known outcome', async () => {
+        const outcomes = await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]).catch(() => [])
         return outcomes[0]?.is === 'unknown' ? undefined : outcomes
       })
+
       expect(outcome).toMatchObject({ is: 'lost' })
       await realSleep(100) // time for any healing in the background
-      expect(await readClaims(one.nodes.slice(0, 3), key)).toEqual([undefined, undefined, undefined])
+      expect(await readClaims(nodes.slice(0, 3), key)).toEqual([undefined, undefined, undefined])
     },
   },
 ]
 
-for (const { title, flaw, restarts = false, run } of scenarios) {
-  const options = { concurrent: !restarts }
+for (const { title, flaw, restartsMasters = false, run } of scenarios) {
+  const options = { concurrent: !restartsMasters }
 
   it(`on real masters, ${title}`, options, () => run(quorumStore))
 
-  it(`a naive quorum passes without a flaw: ${title}`, options, () => run(createNaiveQuorumFactory(NO_FLAWS)))
+  it(`a naive quorum without flaws passes: ${title}`, options, () => run(createNaiveQuorumFactory(NO_FLAWS)))
 
-  it(`a naive quorum fails with the matching flaw: ${title}`, options, async ({ expect }) => {
+  it(`a naive quorum that ${flaw} fails: ${title}`, options, async ({ expect }) => {
     await expect(run(createNaiveQuorumFactory({ ...NO_FLAWS, ...KNOWN_FLAWS[flaw] }))).rejects.toThrow()
   })
 }
 
-describe('clients that ask at the same moment', () => {
-  /** Each client is near some nodes and far from the others, so the vote is split. */
-  async function split(masters: number, parts: readonly (readonly number[])[]) {
-    const rivals = await Promise.all(parts.map(() => reach(quorumStore, 10_000, masters)))
-    for (const [i, { proxies }] of rivals.entries())
-      for (const [index, proxy] of proxies.entries()) if (!parts[i]?.includes(index)) proxy.slow(60, 'toServer')
+describe('clients that acquire at the same moment', () => {
+  /**
+   * Each client reaches its near nodes 60 ms before the others, so the vote is split. The clients retry until a round
+   * has a winner.
+   */
+  async function splitVote(nodeCount: number, nearNodesByClient: readonly (readonly number[])[]) {
+    const rivals = await Promise.all(nearNodesByClient.map(() => connect(quorumStore, 10_000, nodeCount)))
+    for (const [clientIndex, { proxies }] of rivals.entries())
+      for (const [nodeIndex, proxy] of proxies.entries())
+        if (!nearNodesByClient[clientIndex]?.includes(nodeIndex)) proxy.slow(60, 'toServer')
     const key = uniqueName()
+
     // Whether the first round has a winner depends on timing. refusals.test.ts checks that in virtual time.
     const winners = await waitUntil('a winner', async () => {
       const claims = rivals.map(() => uniqueName('claim'))
-      const answers = await Promise.all(rivals.map(({ store }, i) => ask(store, key, claims[i] ?? '')))
-      const granted = claims.filter((_, i) => isGranted(answers[i] as Answer))
-      return granted.length > 0 ? granted : undefined
+      const answers = await Promise.all(rivals.map(({ store }, i) => attemptAcquire(store, key, claims[i] ?? '')))
+      const grantedClaims = claims.filter((_, i) => isGranted(answers[i] as Answer))
+      return grantedClaims.length > 0 ? grantedClaims : undefined
     })
     return { key, winners, rivals }
   }
@@ -181,11 +212,12 @@ describe('clients that ask at the same moment', () => {
     ],
     ['one of three nodes each', 3, [[0], [1], [2]]],
     ['two, two and one of five nodes', 5, [[0, 1], [2, 3], [4]]],
-  ] as const)('%s: one client is granted, and the votes of the others are undone', async (_, masters, parts) => {
-    const { key, winners, rivals } = await split(masters, parts)
+  ] as const)('if clients get %s, one is granted and the other votes are undone', async (_, nodeCount, nearNodes) => {
+    const { key, winners, rivals } = await splitVote(nodeCount, nearNodes)
+
     expect(winners).toHaveLength(1)
     const [winner] = winners
-    await waitUntil('one claim at a majority', async () => {
+    await waitUntil("the losers' votes to be undone", async () => {
       const claims = await readClaims(rivals[0]?.nodes ?? [], key)
       return claims.every((claim) => claim === undefined || claim === winner)
     })

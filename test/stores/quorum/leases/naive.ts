@@ -1,4 +1,5 @@
-// A simple quorum with a switch for each flaw that is known from other libraries.
+// A simple quorum with a switch for each flaw that is known from other libraries. The scenarios run on it as a negative
+// control: each scenario must fail when its flaw is switched on.
 
 import {
   type AcquireRequest,
@@ -10,112 +11,125 @@ import {
 } from '../../../../src/index.js'
 import type { QuorumStoreOptions } from '../../../../src/stores/quorum/index.js'
 
-export interface Flaws {
-  /** How many of the nodes are enough; `answered` is how many gave any answer. */
-  readonly enough: (nodes: number, answered: number) => number
+export interface QuorumBehaviour {
+  /** How many votes make a majority. `answerCount` is the number of nodes that have responded. */
+  readonly votesNeeded: (nodeCount: number, answerCount: number) => number
+  /** Withdraws a claim from all nodes after a failed acquire or renewal. */
   readonly withdraws: boolean
+  /** Writes the greatest granted token back to the nodes that granted a smaller one. */
   readonly writesBack: boolean
-  readonly looksAtTheTime: boolean
+  /** Fails an acquire whose majority responds after the TTL has elapsed. */
+  readonly checksElapsedTime: boolean
   readonly waitsForAll: boolean
   /** Restores a lease on the nodes that lost it, even without a majority. */
   readonly healsAlways: boolean
 }
 
-export const NO_FLAWS: Flaws = {
-  enough: (nodes) => Math.floor(nodes / 2) + 1,
+export const NO_FLAWS: QuorumBehaviour = {
+  votesNeeded: (nodeCount) => Math.floor(nodeCount / 2) + 1,
   withdraws: true,
   writesBack: true,
-  looksAtTheTime: true,
+  checksElapsedTime: true,
   waitsForAll: false,
   healsAlways: false,
 }
 
 export const KNOWN_FLAWS = {
-  'counts over the servers that answer': { enough: (_: number, answered: number) => Math.floor(answered / 2) + 1 },
-  'a majority is half': { enough: (nodes: number) => Math.ceil(nodes / 2) },
-  'withdraws nothing': { withdraws: false },
-  'writes nothing back': { writesBack: false },
-  'never looks at the time': { looksAtTheTime: false },
-  'waits for all': { waitsForAll: true },
-  'heals whatever the others say': { healsAlways: true },
-} satisfies Record<string, Partial<Flaws>>
+  'counts only the nodes that respond': {
+    votesNeeded: (_: number, answerCount: number) => Math.floor(answerCount / 2) + 1,
+  },
+  'treats half as a majority': { votesNeeded: (nodeCount: number) => Math.ceil(nodeCount / 2) },
+  'never withdraws a claim': { withdraws: false },
+  'never writes the token back': { writesBack: false },
+  'ignores the elapsed time': { checksElapsedTime: false },
+  'waits for all nodes': { waitsForAll: true },
+  'heals without a majority': { healsAlways: true },
+} satisfies Record<string, Partial<QuorumBehaviour>>
 
-/** A quorum with these flaws. It has only the operations that the scenarios use. */
+/** The quorums of this factory implement only the operations that the scenarios use. */
 export const createNaiveQuorumFactory =
-  (flaws: Flaws) =>
+  (behaviour: QuorumBehaviour) =>
   (stores: readonly LeaseStore[], { clock = systemClock, nodeTimeoutMs = 100 }: QuorumStoreOptions): LeaseStore => {
-    const n = stores.length
+    const nodeCount = stores.length
     const failed = (cause: unknown) => ({ failed: cause })
-    type Answer<T> = { node: LeaseStore; answer: T } | { failed: unknown }
+    type Reply<T> = { node: LeaseStore; answer: T } | { failed: unknown }
 
-    /** Waits until `enough` answers are in favour, that number is out of reach, or all have arrived. */
-    function all<T>(send: (store: LeaseStore) => Promise<T>, isYes: (answer: T) => boolean): Promise<Answer<T>[]> {
-      const got: Answer<T>[] = []
+    /** Waits until a majority has said yes, a majority is out of reach, or all nodes have replied. */
+    function askAll<T>(send: (store: LeaseStore) => Promise<T>, isYes: (answer: T) => boolean): Promise<Reply<T>[]> {
+      const replies: Reply<T>[] = []
       return new Promise((resolve) => {
-        const add = (answer: Answer<T>) => {
-          got.push(answer)
-          const answers = got.flatMap((one) => ('answer' in one ? [one.answer] : []))
-          const yes = answers.filter(isYes).length
-          const needed = flaws.enough(n, n)
-          const certain = !flaws.waitsForAll && (yes >= needed || answers.length - yes > n - needed)
-          if (certain || got.length === n) resolve(got)
+        const addReply = (reply: Reply<T>) => {
+          replies.push(reply)
+          const answers = replies.flatMap((received) => ('answer' in received ? [received.answer] : []))
+          const yesCount = answers.filter(isYes).length
+          const needed = behaviour.votesNeeded(nodeCount, nodeCount)
+          const isDecided =
+            !behaviour.waitsForAll && (yesCount >= needed || answers.length - yesCount > nodeCount - needed)
+          if (isDecided || replies.length === nodeCount) resolve(replies)
         }
+
         for (const node of stores) {
-          let over = false
-          const once = (answer: Answer<T>) => {
-            if (!over) add(answer)
-            over = true
+          let hasReplied = false
+          const replyOnce = (reply: Reply<T>) => {
+            if (!hasReplied) addReply(reply)
+            hasReplied = true
           }
-          clock.setTimer(nodeTimeoutMs, () => once(failed(new Error('no answer'))))
+          clock.setTimer(nodeTimeoutMs, () => replyOnce(failed(new Error('no answer'))))
           send(node).then(
-            (answer) => once({ node, answer }),
-            (error) => once(failed(error)),
+            (answer) => replyOnce({ node, answer }),
+            (error) => replyOnce(failed(error)),
           )
         }
       })
     }
+
     const withdrawAll = (key: string, claim: string) => {
-      if (flaws.withdraws) for (const store of stores) store.withdraw(key, claim).catch(() => {})
+      if (behaviour.withdraws) for (const store of stores) store.withdraw(key, claim).catch(() => {})
     }
 
     async function acquire(request: AcquireRequest) {
       const sentMs = clock.monoMs()
-      const ballot = clock.wallMs() * 1000
-      const got = await all(
-        (store) => store.acquire({ ...request, tokenFloor: ballot }),
+      const proposedToken = clock.wallMs() * 1000
+      const replies = await askAll(
+        (store) => store.acquire({ ...request, tokenFloor: proposedToken }),
         ({ is }) => is === 'granted',
       )
-      const answers = got.flatMap((one) => ('answer' in one ? [one] : []))
-      const granted = answers.flatMap(({ node, answer }) => (answer.is === 'granted' ? [{ node, answer }] : []))
-      const needed = flaws.enough(n, answers.length)
-      if (granted.length >= needed && granted.length > 0) {
-        const token = Math.max(...granted.map(({ answer }) => answer.token))
-        if (flaws.writesBack)
-          for (const { node, answer } of granted)
+      const answers = replies.flatMap((reply) => ('answer' in reply ? [reply] : []))
+      const grants = answers.flatMap(({ node, answer }) => (answer.is === 'granted' ? [{ node, answer }] : []))
+      const needed = behaviour.votesNeeded(nodeCount, answers.length)
+
+      if (grants.length >= needed && grants.length > 0) {
+        const token = Math.max(...grants.map(({ answer }) => answer.token))
+        if (behaviour.writesBack)
+          for (const { node, answer } of grants)
             if (answer.token < token) await node.acquire({ ...request, tokenFloor: token })
-        if (!flaws.looksAtTheTime || clock.monoMs() < sentMs + request.ttlMs)
+        if (!behaviour.checksElapsedTime || clock.monoMs() < sentMs + request.ttlMs)
           return { is: 'granted', token, ttlMs: request.ttlMs } satisfies Granted
         withdrawAll(request.key, request.claim)
         throw new StoreError('too late', { outcome: 'unknown' })
       }
+
       withdrawAll(request.key, request.claim)
-      const held = answers.flatMap(({ answer }) => (answer.is === 'held' ? [answer] : []))
-      if (held.length > n - needed && held[0]) return held[0]
-      throw new StoreError('no majority', { outcome: got.length - answers.length > 0 ? 'unknown' : 'none' })
+      const refusals = answers.flatMap(({ answer }) => (answer.is === 'held' ? [answer] : []))
+      if (refusals.length > nodeCount - needed && refusals[0]) return refusals[0]
+      throw new StoreError('no majority', { outcome: replies.length - answers.length > 0 ? 'unknown' : 'none' })
     }
 
     async function renewOne(key: string, claim: string, ttlMs: number): Promise<RenewOutcome> {
-      const got = await all(
+      const replies = await askAll(
         (store) => store.renew([{ key, claim, ttlMs }]),
-        ([one]) => one?.is === 'renewed',
+        ([outcome]) => outcome?.is === 'renewed',
       )
-      const answers = got.flatMap((one) => ('answer' in one ? [one] : []))
-      if (flaws.healsAlways)
+      const answers = replies.flatMap((reply) => ('answer' in reply ? [reply] : []))
+
+      if (behaviour.healsAlways)
         for (const { node, answer } of answers)
           if (answer[0]?.is === 'lost') await node.acquire({ key, claim, ttlMs, holder: claim, tokenFloor: 1 })
-      if (flaws.healsAlways && answers.length >= flaws.enough(n, n)) return { is: 'renewed', ttlMs }
-      const renewed = answers.filter(({ answer }) => answer[0]?.is === 'renewed').length
-      if (renewed >= flaws.enough(n, answers.length)) return { is: 'renewed', ttlMs }
+      if (behaviour.healsAlways && answers.length >= behaviour.votesNeeded(nodeCount, nodeCount))
+        return { is: 'renewed', ttlMs }
+
+      const renewedCount = answers.filter(({ answer }) => answer[0]?.is === 'renewed').length
+      if (renewedCount >= behaviour.votesNeeded(nodeCount, answers.length)) return { is: 'renewed', ttlMs }
       withdrawAll(key, claim)
       return (
         answers.flatMap(({ answer }) => answer).find(({ is }) => is === 'lost') ?? { is: 'unknown', cause: 'no answer' }
@@ -129,14 +143,16 @@ export const createNaiveQuorumFactory =
       acquire,
       renew: (leases) => Promise.all(leases.map(({ key, claim, ttlMs }) => renewOne(key, claim, ttlMs))),
       async release(grant) {
-        const got = await all(
+        const replies = await askAll(
           (store) => store.release(grant),
           ({ is }) => is === 'released',
         )
-        return got.flatMap((one) => ('answer' in one ? [one.answer] : []))[0] ?? { is: 'lost', reason: 'expired' }
+        return (
+          replies.flatMap((reply) => ('answer' in reply ? [reply.answer] : []))[0] ?? { is: 'lost', reason: 'expired' }
+        )
       },
       async withdraw(key, claim) {
-        await all(
+        await askAll(
           (store) => store.withdraw(key, claim),
           () => true,
         )

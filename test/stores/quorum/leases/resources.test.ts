@@ -1,4 +1,4 @@
-// The resources that the masters of a quorum hold for a long-running process.
+// A long-running process must not accumulate connections, channels or scripts on the masters of a quorum.
 import { it } from 'vitest'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { RedisFixture } from '../../redis/harness.js'
@@ -12,13 +12,14 @@ it('after many keys and waits, each master of a quorum holds few connections, ch
   await expectBoundedResources({
     createStore: async () =>
       quorumStore(await Promise.all(masters.map((master) => master.createStore())), { nodeTimeoutMs: 20_000 }),
+    // Reports each resource's highest count on any master.
     async countResources() {
-      const counts: Record<string, number> = {}
+      const highestCounts: Record<string, number> = {}
       for (const { port } of masters) {
-        for (const [name, n] of Object.entries(await countServerResources(port)))
-          counts[name] = Math.max(counts[name] ?? 0, n)
+        for (const [name, count] of Object.entries(await countServerResources(port)))
+          highestCounts[name] = Math.max(highestCounts[name] ?? 0, count)
       }
-      return counts
+      return highestCounts
     },
   })
 })

@@ -1,41 +1,49 @@
-// Runs the scenarios with the real quorum, and with naive ones that must each fail some of them.
+// Runs the failure scenarios with the real quorum, which must pass them all. Naive quorums with known flaws must fail
+// some of them, which shows that the scenarios can detect those flaws.
 import { describe, expect, it } from 'vitest'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { createNaiveQuorumFactory, KNOWN_FLAWS, NO_FLAWS } from './naive.js'
 import { type Scenario, scenarios } from './scenarios.js'
 
-const all: [string, Scenario][] = Object.entries(scenarios)
+const scenarioEntries: [string, Scenario][] = Object.entries(scenarios)
 
 describe('a quorum', () => {
-  it.each(all)('%s', async (_, scenario) => scenario.run(quorumStore))
+  for (const [id, { title, run }] of scenarioEntries) it(`${id}: ${title}`, () => run(quorumStore))
 })
 
 describe('naive quorums', async () => {
-  const failures = new Map<string, string[]>()
-  for (const [name, flaws] of [['good', {}] as const, ...Object.entries(KNOWN_FLAWS)]) {
-    const failed: string[] = []
-    for (const [id, scenario] of all)
-      await scenario.run(createNaiveQuorumFactory({ ...NO_FLAWS, ...flaws })).catch(() => failed.push(id))
-    failures.set(name, failed)
+  const failedIdsByFlaw = new Map<string, string[]>()
+  for (const [flawName, flaws] of [['no flaw', {}] as const, ...Object.entries(KNOWN_FLAWS)]) {
+    const failedIds: string[] = []
+    for (const [id, scenario] of scenarioEntries)
+      await scenario.run(createNaiveQuorumFactory({ ...NO_FLAWS, ...flaws })).catch(() => failedIds.push(id))
+    failedIdsByFlaw.set(flawName, failedIds)
   }
 
   it('each naive quorum fails the scenarios of its flaw', () => {
-    console.log([...failures].map(([name, failed]) => `${name}: ${failed.join(', ')}`).join('\n'))
-    expect(failures.get('counts over the servers that answer')).toContain('partition')
-    expect(failures.get('a majority is half')).toEqual(expect.arrayContaining(['one of two', 'two of four']))
-    expect(failures.get('withdraws nothing')).toEqual(expect.arrayContaining(['withdrawal', 'slow majority']))
-    expect(failures.get('writes nothing back')).toContain('write-back')
-    expect(failures.get('never looks at the time')).toContain('slow majority')
-    expect(failures.get('waits for all')).toContain('hung node')
-    expect(failures.get('heals whatever the others say')).toContain('revival by healing')
+    console.log([...failedIdsByFlaw].map(([flawName, failedIds]) => `${flawName}: ${failedIds.join(', ')}`).join('\n'))
+
+    expect(failedIdsByFlaw.get('counts only the nodes that respond')).toContain('partition')
+    expect(failedIdsByFlaw.get('treats half as a majority')).toEqual(
+      expect.arrayContaining(['one of two', 'two of four']),
+    )
+    expect(failedIdsByFlaw.get('never withdraws a claim')).toEqual(
+      expect.arrayContaining(['withdrawal', 'slow majority']),
+    )
+    expect(failedIdsByFlaw.get('never writes the token back')).toContain('write-back')
+    expect(failedIdsByFlaw.get('ignores the elapsed time')).toContain('slow majority')
+    expect(failedIdsByFlaw.get('waits for all nodes')).toContain('hung node')
+    expect(failedIdsByFlaw.get('heals without a majority')).toContain('revival by healing')
   })
 
   it('every scenario is failed by some naive quorum', () => {
-    const failed = new Set([...failures.values()].flat())
-    expect(all.map(([id]) => id).filter((id) => !failed.has(id))).toEqual([])
+    const failedIds = new Set([...failedIdsByFlaw.values()].flat())
+    const neverFailedIds = scenarioEntries.map(([id]) => id).filter((id) => !failedIds.has(id))
+
+    expect(neverFailedIds).toEqual([])
   })
 
   it('a naive quorum without flaws fails only split votes, which need a tie-break', () => {
-    expect(failures.get('good')).toEqual(['split vote', 'even split'])
+    expect(failedIdsByFlaw.get('no flaw')).toEqual(['split vote', 'even split'])
   })
 })

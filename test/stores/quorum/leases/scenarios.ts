@@ -1,4 +1,4 @@
-// Failure scenarios for a quorum, each of which some naive quorum gets wrong.
+// Failure scenarios for a quorum, in virtual time. Each is one that some naive quorum gets wrong.
 import { expect } from 'vitest'
 import {
   createVirtualQuorum,
@@ -12,178 +12,197 @@ import {
 
 export interface Scenario {
   readonly title: string
-  run(make: QuorumFactory): Promise<void>
+  run(createQuorum: QuorumFactory): Promise<void>
 }
 
 export const scenarios = {
   partition: {
-    title: 'five nodes, client 1 starts without two of them, then the net splits: one holder at most',
-    async run(make) {
-      const { client, majorityHolds, clock } = createVirtualQuorum(5, make)
-      const one = client()
-      const two = client()
-      one.hangConnections(3, 4)
-      await one.acquire('warm-up', { key: 'other' })
-      one.hangConnections(2)
-      two.hangConnections(0, 1)
-      const first = await one.acquire('a')
-      const second = await two.acquire('b')
-      expectStoreError(first, 'unknown')
-      expect(second).toMatchObject({ is: 'granted' })
-      expect(await majorityHolds()).toEqual(['b'])
+    title: 'a client that has only ever reached three of five nodes cannot acquire with two of them',
+    async run(createQuorum) {
+      const { client, majorityHolders, clock } = createVirtualQuorum(5, createQuorum)
+      const minoritySide = client()
+      const majoritySide = client()
+      minoritySide.hangConnections(3, 4)
+      await minoritySide.acquire('warm-up', { key: 'other' })
+
+      minoritySide.hangConnections(2)
+      majoritySide.hangConnections(0, 1)
+      const minorityAnswer = await minoritySide.acquire('a')
+      const majorityAnswer = await majoritySide.acquire('b')
+
+      expectStoreError(minorityAnswer, 'unknown')
+      expect(majorityAnswer).toMatchObject({ is: 'granted' })
+      expect(await majorityHolders()).toEqual(['b'])
       await clock.advance(1)
     },
   },
   'one of two': {
-    title: 'one of two nodes is no majority',
-    async run(make) {
-      const { client } = createVirtualQuorum(2, make)
-      const one = client()
-      const two = client()
-      one.hangConnections(1)
-      two.hangConnections(0)
-      expectStoreError(await one.acquire('a'), 'unknown')
-      expectStoreError(await two.acquire('b'), 'unknown')
+    title: 'one of two nodes is not a majority',
+    async run(createQuorum) {
+      const { client } = createVirtualQuorum(2, createQuorum)
+      const clientA = client()
+      const clientB = client()
+      clientA.hangConnections(1)
+      clientB.hangConnections(0)
+
+      expectStoreError(await clientA.acquire('a'), 'unknown')
+      expectStoreError(await clientB.acquire('b'), 'unknown')
     },
   },
   'two of four': {
-    title: 'two of four nodes are no majority, three are',
-    async run(make) {
-      const { client } = createVirtualQuorum(4, make)
-      const one = client()
-      const two = client()
-      one.hangConnections(2, 3)
-      two.hangConnections(0, 1)
-      const answers = [await one.acquire('a'), await two.acquire('b')]
+    title: 'two of four nodes are not a majority, but three are',
+    async run(createQuorum) {
+      const { client } = createVirtualQuorum(4, createQuorum)
+      const clientA = client()
+      const clientB = client()
+      clientA.hangConnections(2, 3)
+      clientB.hangConnections(0, 1)
+
+      const answers = [await clientA.acquire('a'), await clientB.acquire('b')]
       expect(answers.filter(isGranted)).toEqual([])
-      const three = client({ indexes: [0, 1, 2, 3] })
-      await one.advanceUntilSettled(one.store.withdraw('k', 'a').catch(() => undefined))
-      await two.advanceUntilSettled(two.store.withdraw('k', 'b').catch(() => undefined))
-      three.hangConnections(0)
-      expect(await three.acquire('c')).toMatchObject({ is: 'granted' })
+
+      const clientC = client({ indexes: [0, 1, 2, 3] })
+      // These withdrawals reach no majority either, but they free the nodes that have voted.
+      await clientA.advanceUntilSettled(clientA.store.withdraw('k', 'a').catch(() => undefined))
+      await clientB.advanceUntilSettled(clientB.store.withdraw('k', 'b').catch(() => undefined))
+      clientC.hangConnections(0)
+      expect(await clientC.acquire('c')).toMatchObject({ is: 'granted' })
     },
   },
   'slow majority': {
-    title: 'a majority that answers after 120 % of the ttl: a failure, never a lease, and nothing is left of it',
-    async run(make) {
-      const { client, clock, holders } = createVirtualQuorum(3, make, { nodeTimeoutMs: 60_000 })
-      const one = client()
-      for (const index of [1, 2]) one.connections[index]?.next('acquire', { delayBeforeMs: 1.2 * TTL_MS })
-      expectStoreError(await one.acquire('a'), 'unknown') // it was granted
+    title: 'an acquire whose majority responds after the TTL fails, and leaves no lease on any node',
+    async run(createQuorum) {
+      const { client, clock, holders } = createVirtualQuorum(3, createQuorum, { nodeTimeoutMs: 60_000 })
+      const contender = client()
+      for (const index of [1, 2]) contender.connections[index]?.next('acquire', { delayBeforeMs: 1.2 * TTL_MS })
+
+      expectStoreError(await contender.acquire('a'), 'unknown') // not 'none', because the nodes did grant it
+
       await clock.advance(1)
       expect(await holders()).toEqual([undefined, undefined, undefined])
     },
   },
   withdrawal: {
     title: 'the votes of a claim without a majority are undone on every node, including late ones',
-    async run(make) {
-      const { client, clock, servers, holders } = createVirtualQuorum(5, make)
-      const one = client()
-      const two = client()
-      two.hangConnections(0, 1)
-      await two.acquireOrThrow('b') // on 2, 3 and 4
-      one.hangConnections(1)
-      one.connections[0]?.always('acquire', { delayAfterMs: 1 })
-      const refused = await one.acquire('a')
-      expect(refused).toMatchObject({ is: 'held', holder: 'holder of b' })
+    async run(createQuorum) {
+      const { client, clock, servers, holders } = createVirtualQuorum(5, createQuorum)
+      const contender = client()
+      const holder = client()
+      holder.hangConnections(0, 1)
+      await holder.acquireOrThrow('b') // on nodes 2, 3 and 4
+
+      // The vote of node 0 arrives just after the refusal. Node 1 gets the acquire only after its timeout.
+      contender.hangConnections(1)
+      contender.connections[0]?.always('acquire', { delayAfterMs: 1 })
+      expect(await contender.acquire('a')).toMatchObject({ is: 'held', holder: 'holder of b' })
       await clock.advance(10 * NODE_TIMEOUT_MS)
-      one.healConnections(1)
-      await clock.advance(10_000 - 11 * NODE_TIMEOUT_MS)
+      contender.healConnections(1)
+      await clock.advance(TTL_MS - 11 * NODE_TIMEOUT_MS) // until just before the first vote would expire by itself
+
       expect(await servers[0]?.holder()).toBeUndefined()
       expect(await servers[1]?.holder()).toBeUndefined()
       expect((await holders()).filter((claim) => claim === 'a')).toEqual([])
     },
   },
   'split vote': {
-    title: 'three clients split the vote of three nodes, and one is granted at once',
-    async run(make) {
-      const { client, clock } = createVirtualQuorum(3, make)
-      const rivals = [0, 1, 2].map((index) => {
-        const one = client()
-        // Each client is near a different node.
-        for (const [node, to] of one.connections.entries())
-          if (node !== index) to.next('acquire', { delayBeforeMs: 5, delayAfterMs: 5 })
-        return one
+    title: 'when three clients split the vote of three nodes, one is granted without a second attempt',
+    async run(createQuorum) {
+      const { client, clock } = createVirtualQuorum(3, createQuorum)
+      const rivals = [0, 1, 2].map((nearNode) => {
+        const rival = client()
+        for (const [index, connection] of rival.connections.entries())
+          if (index !== nearNode) connection.next('acquire', { delayBeforeMs: 5, delayAfterMs: 5 })
+        return rival
       })
-      const asked = rivals.map((one, i) => one.store.acquire(one.makeAcquireRequest(`c${i}`)))
+
+      const acquires = rivals.map((rival, i) => rival.store.acquire(rival.makeAcquireRequest(`c${i}`)))
       const answers = await clock.advanceUntil(
-        Promise.all(asked.map((answer) => answer.catch((error) => error))),
+        Promise.all(acquires.map((acquiring) => acquiring.catch((error) => error))),
         1_000,
       )
+
       expect(answers.filter(isGranted)).toHaveLength(1)
     },
   },
   'even split': {
-    title: 'two clients get two of four nodes each: both are answered, and one is granted',
-    async run(make) {
-      const { client, clock } = createVirtualQuorum(4, make)
-      const rivals = [0, 2].map((index) => {
-        const one = client()
-        for (const [node, to] of one.connections.entries())
-          if (node !== index && node !== index + 1) to.next('acquire', { delayBeforeMs: 5, delayAfterMs: 5 })
-        return one
+    title: 'when two clients get two of four nodes each, both are answered and one is granted',
+    async run(createQuorum) {
+      const { client, clock } = createVirtualQuorum(4, createQuorum)
+      const rivals = [0, 2].map((firstNearNode) => {
+        const rival = client()
+        for (const [index, connection] of rival.connections.entries())
+          if (index !== firstNearNode && index !== firstNearNode + 1)
+            connection.next('acquire', { delayBeforeMs: 5, delayAfterMs: 5 })
+        return rival
       })
-      const asked = rivals.map((one, i) => one.store.acquire(one.makeAcquireRequest(`c${i}`)))
+
+      const acquires = rivals.map((rival, i) => rival.store.acquire(rival.makeAcquireRequest(`c${i}`)))
       const answers = await clock.advanceUntil(
-        Promise.all(asked.map((answer) => answer.catch((error) => error))),
+        Promise.all(acquires.map((acquiring) => acquiring.catch((error) => error))),
         1_000,
       )
+
       expect(answers.filter(isGranted)).toHaveLength(1)
     },
   },
   'write-back': {
-    title: 'nodes that disagree about the token: the greatest is written back, and the next is greater still',
-    async run(make) {
-      const { client, servers } = createVirtualQuorum(3, make)
-      const one = client()
-      const far = 2 ** 52
-      await servers[0]?.connect().acquire(one.makeAcquireRequest('x', { tokenFloor: far }))
+    title: 'when nodes grant different tokens, the greatest is written back, so the next holder gets a greater one',
+    async run(createQuorum) {
+      const { client, servers } = createVirtualQuorum(3, createQuorum)
+      const firstHolder = client()
+      // Only node 0 has seen this token, which is far above any that a client proposes from its clock.
+      const highToken = 2 ** 52
+      await servers[0]?.connect().acquire(firstHolder.makeAcquireRequest('x', { tokenFloor: highToken }))
       await servers[0]?.connect().withdraw('k', 'x')
-      // Node 0 has seen a greater token than the others: a is granted by 0 and 1.
-      one.hangConnections(2)
-      const first = await one.acquireOrThrow('a')
-      expect(first.token).toBeGreaterThan(far)
-      expect(await readToken(servers[0])).toBe(first.token)
-      expect(await readToken(servers[1])).toBe(first.token)
-      await one.release('a')
-      one.healConnections(2)
-      const two = client()
-      two.hangConnections(0)
-      expect((await two.acquireOrThrow('b')).token).toBeGreaterThan(first.token)
+
+      firstHolder.hangConnections(2)
+      const firstGrant = await firstHolder.acquireOrThrow('a')
+      expect(firstGrant.token).toBeGreaterThan(highToken)
+      expect(await readToken(servers[0])).toBe(firstGrant.token)
+      expect(await readToken(servers[1])).toBe(firstGrant.token)
+      await firstHolder.release('a')
+      firstHolder.healConnections(2)
+
+      // The next majority does not include node 0.
+      const nextHolder = client()
+      nextHolder.hangConnections(0)
+      expect((await nextHolder.acquireOrThrow('b')).token).toBeGreaterThan(firstGrant.token)
     },
   },
   'hung node': {
-    title: 'one hung node of three delays neither yes nor no, neither renewal nor release',
-    async run(make) {
-      const { client } = createVirtualQuorum(3, make)
-      const one = client()
-      one.hangConnections(1)
-      expect(await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest('a')))).toMatchObject({
-        answer: { is: 'granted' },
-        tookMs: 0,
-      })
-      expect(await one.advanceUntilSettled(one.store.acquire(one.makeAcquireRequest('b')))).toMatchObject({
-        answer: { is: 'held' },
-        tookMs: 0,
-      })
-      const renewal = one.store.renew([{ key: 'k', claim: 'a', ttlMs: TTL_MS }])
-      expect(await one.advanceUntilSettled(renewal)).toMatchObject({ answer: [{ is: 'renewed' }], tookMs: 0 })
-      const release = one.store.release({ key: 'k', claim: 'a', token: 1, holder: 'a' })
-      expect(await one.advanceUntilSettled(release)).toMatchObject({ answer: { is: 'released' }, tookMs: 0 })
+    title: 'one hung node of three delays no grant, refusal, renewal or release',
+    async run(createQuorum) {
+      const { client } = createVirtualQuorum(3, createQuorum)
+      const caller = client()
+      caller.hangConnections(1)
+
+      const grant = caller.store.acquire(caller.makeAcquireRequest('a'))
+      expect(await caller.advanceUntilSettled(grant)).toMatchObject({ answer: { is: 'granted' }, tookMs: 0 })
+
+      const refusal = caller.store.acquire(caller.makeAcquireRequest('b'))
+      expect(await caller.advanceUntilSettled(refusal)).toMatchObject({ answer: { is: 'held' }, tookMs: 0 })
+
+      const renewal = caller.store.renew([{ key: 'k', claim: 'a', ttlMs: TTL_MS }])
+      expect(await caller.advanceUntilSettled(renewal)).toMatchObject({ answer: [{ is: 'renewed' }], tookMs: 0 })
+
+      const release = caller.store.release({ key: 'k', claim: 'a', token: 1, holder: 'a' })
+      expect(await caller.advanceUntilSettled(release)).toMatchObject({ answer: { is: 'released' }, tookMs: 0 })
     },
   },
   'revival by healing': {
     title: 'a lease that a majority has lost is not restored, and the next one has a greater token',
-    async run(make) {
-      const { client, servers, clock, holders } = createVirtualQuorum(3, make)
-      const one = client()
-      const first = await one.acquireOrThrow('a')
+    async run(createQuorum) {
+      const { client, servers, clock, holders } = createVirtualQuorum(3, createQuorum)
+      const holder = client()
+      const firstGrant = await holder.acquireOrThrow('a')
+
       servers[0]?.restartEmpty()
       servers[1]?.restartEmpty()
-      expect(await one.renew('a')).toBe('lost: expired')
+      expect(await holder.renew('a')).toBe('lost: expired')
       await clock.advance(10 * NODE_TIMEOUT_MS)
+
       expect(await holders()).toEqual([undefined, undefined, undefined])
-      expect((await client().acquireOrThrow('b')).token).toBeGreaterThan(first.token)
+      expect((await client().acquireOrThrow('b')).token).toBeGreaterThan(firstGrant.token)
     },
   },
 } satisfies Record<string, Scenario>
