@@ -1,118 +1,133 @@
-// Checks every interleaving of small quorums, and that each guard is needed. A failing test prints the steps that broke
-// the rule.
+// Explores every interleaving of small quorums, and checks that no rule is violated and that each guard is needed.
+// state.ts describes the rules and guards. A failing test prints the steps that led to the violation.
 import { describe, expect, it } from 'vitest'
 import { explore } from '../../../protocol/model/explorer.js'
 import { createQuorumModel } from './model.js'
 import { GUARDS, type Guard, type Rule, type Scope } from './state.js'
 
-const two: Scope = { nodes: 3, ttl: 2, clients: [{ asks: 1 }, { asks: 1 }] }
-const twice: Scope = { ...two, ttl: 1, clients: [{ asks: 1, repeats: 1 }, { asks: 1 }] }
-const loss: Scope = { nodes: 3, ttl: 2, losses: 1, patient: true, clients: [{ asks: 1, renewals: 1 }, { asks: 1 }] }
+const twoClients: Scope = { nodeCount: 3, ttl: 2, clients: [{ acquires: 1 }, { acquires: 1 }] }
+const oneRetry: Scope = { ...twoClients, ttl: 1, clients: [{ acquires: 1, retries: 1 }, { acquires: 1 }] }
+const oneLoss: Scope = {
+  nodeCount: 3,
+  ttl: 2,
+  losses: 1,
+  waitsUntilDeadline: true,
+  clients: [{ acquires: 1, renewals: 1 }, { acquires: 1 }],
+}
 /** Two nodes lose their data at once, which exceeds the guarantee. A holder that learns of it must still stop. */
-const twoLosses: Scope = { ...loss, ttl: 1, losses: 2, settled: true, clocks: true }
-const unequal: Scope = { ...two, tokens: [0, 3, 1], clients: [{ asks: 1 }, { asks: 1 }] }
+const twoLosses: Scope = { ...oneLoss, ttl: 1, losses: 2, uninterruptedAcquires: true, risingTokens: true }
+const unequalTokens: Scope = { ...twoClients, initialTokens: [0, 3, 1], clients: [{ acquires: 1 }, { acquires: 1 }] }
 /** One node, and a claim that asks three times while its withdrawal is delayed. */
-const again: Scope = {
-  nodes: 1,
+const retriesDuringWithdrawal: Scope = {
+  nodeCount: 1,
   ttl: 2,
   lateEnds: true,
-  clients: [{ asks: 1, repeats: 2 }, { asks: 2 }],
+  clients: [{ acquires: 1, retries: 2 }, { acquires: 2 }],
 }
-const ends: Scope = {
-  nodes: 2,
+const lateEnds: Scope = {
+  nodeCount: 2,
   ttl: 1,
   lateEnds: true,
   lateReplies: true,
-  clients: [{ asks: 1, repeats: 1 }, { asks: 1 }],
+  clients: [{ acquires: 1, retries: 1 }, { acquires: 1 }],
 }
 
 /** Three clients call `tryHold` at once, with equal tokens. */
-const split: Scope = {
-  nodes: 3,
+const threeWaySplit: Scope = {
+  nodeCount: 3,
   ttl: 1,
-  responsive: true,
-  patient: true,
+  allNodesRespond: true,
+  waitsUntilDeadline: true,
   lateReplies: true,
-  clients: [{ asks: 1 }, { asks: 1 }, { asks: 1 }],
+  clients: [{ acquires: 1 }, { acquires: 1 }, { acquires: 1 }],
 }
-/** Two clients split two nodes, and ask anew while their withdrawals are delayed. */
-const splitAgain: Scope = {
-  ...split,
-  nodes: 2,
+/** Two clients split two nodes, and start new claims while their withdrawals are delayed. */
+const repeatedSplit: Scope = {
+  ...threeWaySplit,
+  nodeCount: 2,
   lateEnds: true,
   clients: [
-    { asks: 2, repeats: 1 },
-    { asks: 2, repeats: 1 },
+    { acquires: 2, retries: 1 },
+    { acquires: 2, retries: 1 },
   ],
 }
 
-const lossWithClocks: Scope = { ...loss, clocks: true }
-const asksTwice: Scope = { ...two, clients: [{ asks: 2 }, { asks: 1 }] }
+const lossWithRisingTokens: Scope = { ...oneLoss, risingTokens: true }
+const twoAcquires: Scope = { ...twoClients, clients: [{ acquires: 2 }, { acquires: 1 }] }
 /** Only the soak explores the two largest scopes in full. */
 const isInThisRun = ([, scope]: readonly unknown[]) =>
-  (scope !== lossWithClocks && scope !== asksTwice) || process.env.HOLDFAST_SOAK === '1'
+  (scope !== lossWithRisingTokens && scope !== twoAcquires) || process.env.HOLDFAST_SOAK === '1'
 
-const holds: [string, Scope, Rule[]?][] = [
-  ['requests late, lost and in any order; two clients, one asks twice', asksTwice],
-  ['replies late as well', { ...two, lateReplies: true }],
-  ['a claim that asks again', twice],
-  ['withdrawals and releases late as well, two nodes', ends],
+const safeCases: [description: string, scope: Scope, allowedRules?: Rule[]][] = [
+  ['late, lost and reordered requests, and a client that acquires twice', twoAcquires],
+  ['late requests and replies', { ...twoClients, lateReplies: true }],
+  ['a claim that is retried', oneRetry],
+  ['two nodes, and late withdrawals and releases', lateEnds],
   [
-    'renewal, and healing of a node that the acquire never reached',
-    { ...two, clients: [{ asks: 1, renewals: 1 }, { asks: 1 }] },
+    'a renewal that heals a node that the acquire never reached',
+    { ...twoClients, clients: [{ acquires: 1, renewals: 1 }, { acquires: 1 }] },
   ],
-  ['nodes that know different tokens', unequal],
-  ['a withdrawal that is late for a claim that asks again', again],
-  ['two nodes', { ...two, nodes: 2, lateReplies: true }],
-  ['four nodes', { ...two, nodes: 4, ttl: 1 }],
-  ['all nodes respond to three clients that ask at once', split],
-  ['all nodes respond to two clients that ask again after a split vote', splitAgain],
-  ['one node loses its data, and ballots rise like clocks', lossWithClocks],
+  ['nodes that start with different tokens', unequalTokens],
+  ['a claim that is retried while its withdrawal is delayed', retriesDuringWithdrawal],
+  ['two nodes', { ...twoClients, nodeCount: 2, lateReplies: true }],
+  ['four nodes', { ...twoClients, nodeCount: 4, ttl: 1 }],
+  ['three concurrent clients, and nodes that all respond', threeWaySplit],
+  ['two clients that retry after a split vote, and nodes that all respond', repeatedSplit],
+  ['a node that loses its data, and proposed tokens that rise like clocks', lossWithRisingTokens],
 ]
 
-const breaks: [Guard | string, Scope, Guard[], Rule][] = [
-  ['remembersEnded', two, ['remembersEnded'], 'orphaned lease'],
-  ['withdraws', two, ['withdraws'], 'orphaned lease'],
-  ['undoesLateVotes', { ...two, clients: [{ asks: 2 }, { asks: 1 }] }, ['undoesLateVotes'], 'orphaned lease'],
-  ['comparesTheDeadline', two, ['comparesTheDeadline'], 'token'],
-  ['writesBack', unequal, ['writesBack'], 'token'],
-  ['undoesVotes', two, ['undoesVotes'], 'orphaned lease'],
-  ['undoesStrayVotes', ends, ['undoesStrayVotes'], 'orphaned lease'],
-  ['endingHasNoVote', again, ['endingHasNoVote'], 'two holders'],
-  ['withdrawsInFlight', twice, ['withdrawsInFlight'], 'orphaned lease'],
-  ['releaseWaitsForAcquire', two, ['releaseWaitsForAcquire'], 'orphaned lease'],
-  ['neverRevives', twoLosses, ['waitsAfterLoss', 'neverRevives'], 'revived'],
-  ['silentInRenewals', lossWithClocks, ['silentInRenewals'], 'two holders'],
-  ['waitsAfterLoss', loss, ['waitsAfterLoss'], 'two holders'],
-  ['waitsForPendingVotes', split, ['waitsForPendingVotes'], 'all refused'],
-  ['comparesHolders', split, ['comparesHolders'], 'all refused'],
-  ['waitsForUndoing', splitAgain, ['waitsForUndoing'], 'all refused'],
-  ['a majority of 2 of 4', { ...two, nodes: 4, majority: 2 }, [], 'two holders'],
-  ['a majority of 1 of 2', { ...two, nodes: 2, majority: 1 }, [], 'two holders'],
-  ['ballots that do not rise, and a loss of data', loss, [], 'token'],
+const unsafeCases: [missing: string, scope: Scope, disabledGuards: Guard[], violatedRule: Rule][] = [
+  ['remembersEnded', twoClients, ['remembersEnded'], 'orphaned lease'],
+  ['withdraws', twoClients, ['withdraws'], 'orphaned lease'],
+  [
+    'undoesLateVotes',
+    { ...twoClients, clients: [{ acquires: 2 }, { acquires: 1 }] },
+    ['undoesLateVotes'],
+    'orphaned lease',
+  ],
+  ['checksDeadline', twoClients, ['checksDeadline'], 'token regression'],
+  ['writesBack', unequalTokens, ['writesBack'], 'token regression'],
+  ['undoesVotes', twoClients, ['undoesVotes'], 'orphaned lease'],
+  ['undoesStrayVotes', lateEnds, ['undoesStrayVotes'], 'orphaned lease'],
+  ['endingHasNoVote', retriesDuringWithdrawal, ['endingHasNoVote'], 'two holders'],
+  ['withdrawsInFlight', oneRetry, ['withdrawsInFlight'], 'orphaned lease'],
+  ['releaseWaitsForAcquire', twoClients, ['releaseWaitsForAcquire'], 'orphaned lease'],
+  ['neverRevives', twoLosses, ['waitsAfterLoss', 'neverRevives'], 'revived lease'],
+  ['waitsAfterLossInRenewals', lossWithRisingTokens, ['waitsAfterLossInRenewals'], 'two holders'],
+  ['waitsAfterLoss', oneLoss, ['waitsAfterLoss'], 'two holders'],
+  ['waitsForPendingVotes', threeWaySplit, ['waitsForPendingVotes'], 'all refused'],
+  ['comparesHolders', threeWaySplit, ['comparesHolders'], 'all refused'],
+  ['waitsForUndoing', repeatedSplit, ['waitsForUndoing'], 'all refused'],
+  ['a true majority (2 of 4 suffice)', { ...twoClients, nodeCount: 4, majority: 2 }, [], 'two holders'],
+  ['a true majority (1 of 2 suffices)', { ...twoClients, nodeCount: 2, majority: 1 }, [], 'two holders'],
+  ['rising proposed tokens after a loss of data', oneLoss, [], 'token regression'],
 ]
 
-describe('a quorum in small scope', () => {
-  it.each(holds.filter(isInThisRun))('holds: %s', (name, scope, allowed = []) => {
+describe('the quorum model', () => {
+  it.each(safeCases.filter(isInThisRun))('no rule is violated with %s', (description, scope, allowedRules = []) => {
     const { states, steps, depth, broken } = explore(createQuorumModel(scope))
-    console.log(`${name}: ${states} states, ${steps} steps, ${depth} deep`)
-    expect([...broken].filter(([rule]) => !allowed.includes(rule as Rule))).toEqual([])
+    console.log(`${description}: ${states} states, ${steps} steps, ${depth} deep`)
+
+    expect([...broken].filter(([rule]) => !allowedRules.includes(rule as Rule))).toEqual([])
   })
 
   it('after two nodes have lost their data, a lease that was reported lost is not revived', () => {
     const { states, broken } = explore(createQuorumModel(twoLosses, ['waitsAfterLoss']))
     console.log(`two losses: ${states} states`)
-    expect(broken.get('revived')).toBeUndefined()
+
+    expect(broken.get('revived lease')).toBeUndefined()
     expect(broken.has('two holders')).toBe(true) // no quorum can prevent this
   })
 
-  it.each(breaks.filter(isInThisRun))('breaks without: %s', (_, scope, off, rule) => {
-    const { broken } = explore(createQuorumModel(scope, off), { until: [rule] })
+  it.each(unsafeCases.filter(isInThisRun))('a rule is violated without %s', (_, scope, disabledGuards, rule) => {
+    const { broken } = explore(createQuorumModel(scope, disabledGuards), { until: [rule] })
+
     expect([...broken.keys()]).toContain(rule)
   })
 
   it('every guard has a case that fails without it', () => {
-    const tried = new Set(breaks.flatMap(([, , off]) => off))
-    expect(Object.keys(GUARDS).filter((guard) => !tried.has(guard as Guard))).toEqual([])
+    const testedGuards = new Set(unsafeCases.flatMap(([, , disabledGuards]) => disabledGuards))
+
+    expect(Object.keys(GUARDS).filter((guard) => !testedGuards.has(guard as Guard))).toEqual([])
   })
 })
