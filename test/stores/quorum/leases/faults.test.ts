@@ -279,6 +279,7 @@ describe('tokens', () => {
     const { token } = await contender.acquireOrThrow('a')
     await clock.advance(NODE_TIMEOUT_MS)
 
+    expect(token).toBeGreaterThan(2 ** 52)
     const nodeTokens = await Promise.all(servers.map(readToken))
     expect(nodeTokens.filter((nodeToken) => nodeToken === token).length).toBeGreaterThanOrEqual(3)
   })

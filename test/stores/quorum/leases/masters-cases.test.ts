@@ -206,6 +206,7 @@ describe('leases on five masters', () => {
     })
     const remainingMs = (await nextHolder.store.inspect(key))?.remainingMs
     expect(remainingMs).toBeLessThanOrEqual(HOUR_MS)
+    expect(remainingMs).toBeGreaterThan(HOUR_MS / 2)
   })
 
   it('the release of a lease that has expired on every node reports it as expired', async () => {

@@ -212,6 +212,8 @@ describe('a handover', () => {
     await clock.advance(5 * NODE_TIMEOUT_MS)
 
     expect(await servers[2]?.holder()).toBeUndefined()
+    const lateHandover = contender.makeAcquireRequest('c', { replaces: 'a' })
+    expect(await servers[2]?.connect().acquire(lateHandover)).toMatchObject({ is: 'held', because: 'ended' })
   })
 })
 
