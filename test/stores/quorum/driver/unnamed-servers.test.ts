@@ -52,13 +52,13 @@ describe.each([
   })
 })
 
-it('if INFO has no master_replid, a server that is listed repeatedly is recognized by its run_id and rejected', async () => {
+it('if INFO has no master_replid, a duplicate server is recognized by its run_id and rejected', async () => {
   const store = createQuorumHidingInfo(['master_replid'], [0, 0, 0])
 
   await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
 })
 
-it('if INFO has no uptime_in_seconds, an acquire with waitAfterLossMs fails with an error that names both', async () => {
+it('if INFO has no uptime_in_seconds, waitAfterLossMs fails acquires with an error that names both', async () => {
   const store = createQuorumHidingInfo(['uptime_in_seconds'], [0, 1, 2], 1_000)
 
   await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({

@@ -59,7 +59,7 @@ describe('hung nodes', () => {
     expect(await holders()).toEqual([undefined, undefined, undefined, undefined, undefined])
   })
 
-  it('with three of five nodes hung, every outcome is unknown, and an acquire fails after one node timeout', async () => {
+  it('with three of five nodes hung, every outcome is unknown, and acquires fail after a node timeout', async () => {
     const { client, clock } = createVirtualQuorum(5)
     const caller = client()
     await caller.acquireOrThrow('a')
@@ -86,7 +86,7 @@ describe('hung nodes', () => {
       expectStoreError((await caller.advanceUntilSettled(operation())).answer, 'unknown')
   })
 
-  it('if one of three nodes hangs and a rival has another, the outcome is unknown and the claim is withdrawn', async () => {
+  it('if one node hangs and a rival has another, the outcome is unknown and the claim is withdrawn', async () => {
     const { client, clock, servers, holders } = createVirtualQuorum(3)
     await servers[0]?.connect().acquire(client().makeAcquireRequest('rival'))
     const contender = client()

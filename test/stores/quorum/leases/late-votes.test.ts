@@ -19,7 +19,7 @@ describe('late votes', () => {
     expect(contender.connections[2]?.callsOf('release')).toHaveLength(1)
   })
 
-  it('a refused acquire that reaches a node after its timeout leaves no vote there, and its claim has ended', async () => {
+  it('a refused acquire that reaches a node after its timeout leaves no vote, and its claim has ended', async () => {
     const { client, clock, servers } = createVirtualQuorum(5)
     const holder = client()
     holder.hangConnections(3, 4) // leaves nodes 3 and 4 free

@@ -173,7 +173,7 @@ describe('five masters', () => {
     },
   )
 
-  it('when a majority loses its data, tokens still rise, the fence stops the old holder, and its renewal fails', async () => {
+  it('when a majority loses its data, tokens rise, and the old holder is fenced off and cannot renew', async () => {
     const key = uniqueName()
     const { store, nodes } = await fixture.connect()
     const oldLeases = createLeases({ ...LONG_TIMEOUTS, store })
@@ -249,7 +249,7 @@ describe('five masters', () => {
     expect(uptimeMs).toBeLessThanOrEqual(performance.now() - beforeRestartMs)
   })
 
-  it('in a partition, the side with three nodes works, and the side with two gets StoreError until it heals', async () => {
+  it('in a partition, the majority side works, and the minority side gets StoreError until it heals', async () => {
     const minoritySide = await fixture.connect({ nodeTimeoutMs: 1_500 })
     const majoritySide = await fixture.connect()
     const crossingProxies = [...minoritySide.proxies.slice(0, 3), ...majoritySide.proxies.slice(3)]

@@ -260,7 +260,7 @@ describe('a revoked lease', () => {
 })
 
 describe('a renewal', () => {
-  it('with waitAfterLossMs, a node that has just restarted does not count in renewals, even after healing', async () => {
+  it('with waitAfterLossMs, a recently restarted node does not count in renewals, even after healing', async () => {
     const { client, servers, clock, holders } = createVirtualQuorum(3)
     const holder = client({ waitAfterLossMs: TTL_MS })
     await holder.acquireOrThrow('a')
@@ -337,7 +337,7 @@ describe('a renewal', () => {
     expect(await servers[1]?.inspect()).toMatchObject({ state: 'free', changes: 1 })
   })
 
-  it('an adopted lease is healed with the greatest token of a majority, although a smaller one comes first', async () => {
+  it('an adopted lease is healed with a majority's greatest token, although a smaller one comes first', async () => {
     const { client, servers, clock } = createVirtualQuorum(5)
     const holder = client()
     holder.hangConnections(0)
