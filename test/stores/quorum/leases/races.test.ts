@@ -337,7 +337,7 @@ describe('a renewal', () => {
     expect(await servers[1]?.inspect()).toMatchObject({ state: 'free', changes: 1 })
   })
 
-  it('an adopted lease is healed with a majority's greatest token, although a smaller one comes first', async () => {
+  it('an adopted lease is healed with the greatest token of a majority, not with the first one', async () => {
     const { client, servers, clock } = createVirtualQuorum(5)
     const holder = client()
     holder.hangConnections(0)
