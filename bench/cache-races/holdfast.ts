@@ -1,9 +1,9 @@
-// This library in the race table and the cache benchmarks.
+// Holdfast's adapter for the race tests and the cache benchmarks. The other libraries' adapters are in peers/caches.ts.
 import { createCache } from 'holdfast/cache'
 import { type RedisClient, type RedisConnection, redisCacheStore } from 'holdfast/redis'
 import { type CacheLibrary, type OpenCache, type Setup, TAG, TTL_MS } from './library.js'
 
-/** A busy machine must not turn a run into one with an outage. */
+/** Long enough that the cache does not mistake a busy machine for an outage of Redis or the database. */
 const TIMEOUT_MS = 60_000
 
 export function openOn(redis: RedisClient | RedisConnection, { level, tagged, load }: Setup): OpenCache {
@@ -15,6 +15,7 @@ export function openOn(redis: RedisClient | RedisConnection, { level, tagged, lo
     consistency: level === 'memory' ? 'eventual' : 'read-after-write',
     ...(tagged && { tags: () => [TAG] }),
   })
+
   return {
     get: (key) => rows.get(key),
     getMany: (keys) => rows.getMany(keys),

@@ -1,6 +1,9 @@
-// The races. In each, a row changes from 'old' to 'new' and the invalidation returns. The result is what a read that
-// begins after that returns. Two processes share a real Redis and a real Postgres.
-
+// Races between a slow load and an invalidation. If a load reads a row just before an update, and caches it just after
+// the invalidation, the cache serves a stale value until it expires.
+//
+// Each race changes a row from 'old' to 'new', waits for the library's invalidation to return, and then reads the key.
+// The correct result is 'new'. Two processes share a real Redis and a real Postgres. Every library gets the same load
+// function, which pauses after its query until the race lets it continue, so the overlap does not depend on luck.
 import { bundleProgram } from '../../test/bundle-program.js'
 import { RemoteProcess } from '../../test/cache/remote.js'
 import type { PostgresServer } from '../../test/servers/postgres.js'
@@ -9,88 +12,106 @@ import { realSleep } from '../../test/servers/waiting.js'
 import type { CacheLibrary } from './library.js'
 import type { Worker } from './worker.js'
 
-const PROGRAM = await bundleProgram(new URL('worker.ts', import.meta.url))
-/** Some libraries write to Redis after their read has returned. */
+const WORKER_PROGRAM = await bundleProgram(new URL('worker.ts', import.meta.url))
+/** Some libraries write to Redis after their read has returned, so the races allow this long for that write. */
 const SETTLE_MS = 100
 
-interface Stage {
+interface RaceContext {
   readonly key: string
+  /** The process whose reads are tested. */
   readonly reader: RemoteProcess<Worker>
   readonly other: RemoteProcess<Worker>
-  /** Changes the row, and invalidates it in this process. */
-  write(process: RemoteProcess<Worker>): Promise<void>
+  /** Updates the row, and then has the given process invalidate it. */
+  updateAndInvalidate(invalidator: RemoteProcess<Worker>): Promise<void>
 }
 
 interface Race {
   readonly title: string
   readonly tagged?: boolean
-  run(stage: Stage): Promise<unknown>
+  run(context: RaceContext): Promise<unknown>
 }
 
-async function readAfterSlowLoad({ key, reader }: Stage, meanwhile: () => Promise<void>): Promise<unknown> {
+/** Runs `duringLoad` while the reader's load is paused with the old row. Then finishes that load, and reads again. */
+async function readAfterSlowLoad({ key, reader }: RaceContext, duringLoad: () => Promise<void>): Promise<unknown> {
   await reader.call('beginSlowRead', key)
-  await meanwhile()
+  await duringLoad()
   await reader.call('finishSlowRead')
   await realSleep(SETTLE_MS)
   return reader.call('get', key)
 }
 
-/** The control: it shows that the library is set up and called correctly. */
-async function withoutRace({ key, reader, other, write }: Stage): Promise<unknown> {
+/** The control, in which nothing overlaps. It shows that the library is set up and called correctly. */
+async function withoutRace({ key, reader, other, updateAndInvalidate }: RaceContext): Promise<unknown> {
   await reader.call('get', key)
   await realSleep(SETTLE_MS)
-  await write(other)
+  await updateAndInvalidate(other)
   return reader.call('get', key)
 }
 
 export const races: readonly Race[] = [
   { title: 'no race', run: withoutRace },
-  { title: 'same process', run: (stage) => readAfterSlowLoad(stage, () => stage.write(stage.reader)) },
-  { title: 'other process', run: (stage) => readAfterSlowLoad(stage, () => stage.write(stage.other)) },
   {
+    title: 'same process',
+    run: (context) => readAfterSlowLoad(context, () => context.updateAndInvalidate(context.reader)),
+  },
+  {
+    title: 'other process',
+    run: (context) => readAfterSlowLoad(context, () => context.updateAndInvalidate(context.other)),
+  },
+  {
+    // A read that starts after the invalidation must not share the result of a load that started before it.
     title: 'joins the load',
-    async run({ key, reader, other, write }) {
+    async run({ key, reader, other, updateAndInvalidate }) {
       await reader.call('beginSlowRead', key)
-      await write(other)
-      const joining = reader.call('get', key)
+      await updateAndInvalidate(other)
+      const secondRead = reader.call('get', key)
       await realSleep(SETTLE_MS)
       await reader.call('finishSlowRead')
-      return joining
+      return secondRead
     },
   },
   {
+    // While the reader is stopped with SIGSTOP, the other process caches the new row. The reader must not overwrite it.
     title: 'frozen reader',
-    run(stage) {
-      const { key, reader, other, write } = stage
-      return readAfterSlowLoad(stage, () => reader.whileFrozen(() => write(other).then(() => other.call('get', key))))
+    run(context) {
+      const { key, reader, other, updateAndInvalidate } = context
+      return readAfterSlowLoad(context, () =>
+        reader.whileFrozen(() => updateAndInvalidate(other).then(() => other.call('get', key))),
+      )
     },
   },
   { title: 'tag, no race', tagged: true, run: withoutRace },
-  { title: 'tag', tagged: true, run: (stage) => readAfterSlowLoad(stage, () => stage.write(stage.other)) },
+  {
+    title: 'tag',
+    tagged: true,
+    run: (context) => readAfterSlowLoad(context, () => context.updateAndInvalidate(context.other)),
+  },
 ]
 
-export const startWorker = (...args: (string | number)[]) => new RemoteProcess<Worker>(PROGRAM, args)
+export const startWorker = (...args: (string | number)[]) => new RemoteProcess<Worker>(WORKER_PROGRAM, args)
 
-/** One row of the table. */
+/** Runs every race against one library, and returns its row of the table. */
 export async function runRaces(library: CacheLibrary, redis: RedisServer, database: PostgresServer): Promise<string[]> {
   const [reader, other] = [startWorker(redis.port, database.url), startWorker(redis.port, database.url)]
 
-  async function resultOf({ title, tagged = false, run }: Race): Promise<string> {
+  async function runRace({ title, tagged = false, run }: Race): Promise<string> {
     if (tagged && !library.hasTags) return 'no tags'
     const key = `${library.name} ${title}`
     await database.sql("insert into races values ($1, 'old')", [key])
-    await Promise.all([reader, other].map((process) => process.call('open', library.name, tagged)))
-    const write = async (process: RemoteProcess<Worker>) => {
+    await Promise.all([reader, other].map((worker) => worker.call('open', library.name, tagged)))
+
+    const updateAndInvalidate = async (invalidator: RemoteProcess<Worker>) => {
       await database.sql("update races set value = 'new' where key = $1", [key])
-      await (tagged ? process.call('invalidateTag') : process.call('invalidate', key))
+      await (tagged ? invalidator.call('invalidateTag') : invalidator.call('invalidate', key))
     }
-    return String(await run({ key, reader, other, write }))
+
+    return String(await run({ key, reader, other, updateAndInvalidate }))
   }
 
   try {
     await database.sql('create table if not exists races (key text primary key, value text)')
     const results: string[] = []
-    for (const race of races) results.push(await resultOf(race))
+    for (const race of races) results.push(await runRace(race))
     return results
   } finally {
     reader.kill()

@@ -1,4 +1,4 @@
-// The libraries that people compare with, by the names of their folders.
+// The Redis lock libraries that the fault tests and benchmarks compare with Holdfast, in the order of the tables.
 import type { Peer } from './library.js'
 import { redisSemaphore } from './redis-semaphore.js'
 import { redlockUniversal } from './redlock-universal.js'

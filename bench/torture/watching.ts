@@ -1,34 +1,36 @@
-// How an observer puts what happens into numbers.
-import type { View } from '../peers/library.js'
+// Helpers that observe a library from the outside, and format the observations for the report. A library under test may
+// throw or never return, so the tests turn both into values that they can grade.
+import type { LockStatus } from '../peers/library.js'
 
-/** How a promise ended, or that it was still pending at the timeout. */
-export type End<T> =
-  | { readonly is: 'value'; readonly value: T; readonly tookMs: number }
-  | { readonly is: 'error'; readonly error: unknown; readonly tookMs: number }
-  | { readonly is: 'open'; readonly tookMs: number }
+/** Whether a promise resolved (`value`), rejected (`error`) or was still pending at the timeout (`open`). */
+export type Outcome<T> =
+  | { readonly kind: 'value'; readonly value: T; readonly tookMs: number }
+  | { readonly kind: 'error'; readonly error: unknown; readonly tookMs: number }
+  | { readonly kind: 'open'; readonly tookMs: number }
 
 export const nowMs = () => performance.now()
 export const realSleep = (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, Math.max(0, ms)))
 
-/** Watches a promise for so long. Never rejects. */
-export function watch<T>(promise: Promise<T>, timeoutMs: number): Promise<End<T>> {
-  const startMs = nowMs()
-  const tookMs = () => nowMs() - startMs
+/** Waits up to `timeoutMs` for a promise to settle. It never rejects, and does not cancel the call at the timeout. */
+export function observe<T>(promise: Promise<T>, timeoutMs: number): Promise<Outcome<T>> {
+  const startedAtMs = nowMs()
+  const elapsedMs = () => nowMs() - startedAtMs
+
   return new Promise((resolve) => {
-    const timer = setTimeout(() => resolve({ is: 'open', tookMs: tookMs() }), timeoutMs)
-    const end = (given: End<T>) => {
+    const timer = setTimeout(() => resolve({ kind: 'open', tookMs: elapsedMs() }), timeoutMs)
+    const finish = (outcome: Outcome<T>) => {
       clearTimeout(timer)
-      resolve(given)
+      resolve(outcome)
     }
     promise.then(
-      (value) => end({ is: 'value', value, tookMs: tookMs() }),
-      (error: unknown) => end({ is: 'error', error, tookMs: tookMs() }),
+      (value) => finish({ kind: 'value', value, tookMs: elapsedMs() }),
+      (error: unknown) => finish({ kind: 'error', error, tookMs: elapsedMs() }),
     )
   })
 }
 
-/** A promise with its ends. */
-export function door(): { readonly opened: Promise<void>; open(): void } {
+/** A one-time signal between a test and the work that it runs under a lock. Calling `open()` resolves `opened`. */
+export function createLatch(): { readonly opened: Promise<void>; open(): void } {
   let open = () => {}
   const opened = new Promise<void>((resolve) => {
     open = resolve
@@ -37,28 +39,31 @@ export function door(): { readonly opened: Promise<void>; open(): void } {
 }
 
 /**
- * Polls every 10 ms whether the library reports the lock as held, until it does not or `untilMs` has passed. Returns
- * the last time at which it did, and whether it still does.
+ * Polls every 10 ms until the library stops reporting the lock as held, or until the deadline. Polling treats an abort
+ * signal, a flag and an expiry time alike, and sends nothing to Redis.
  */
-export async function whileHeld(view: View, untilMs: number): Promise<{ lastMs: number; still: boolean }> {
-  let lastMs = nowMs()
-  while (view.isHeld() === true) {
-    lastMs = nowMs()
-    if (lastMs >= untilMs) return { lastMs, still: true }
+export async function pollWhileHeld(
+  status: LockStatus,
+  deadlineMs: number,
+): Promise<{ lastHeldAtMs: number; isStillHeld: boolean }> {
+  let lastHeldAtMs = nowMs()
+  while (status.isHeld() === true) {
+    lastHeldAtMs = nowMs()
+    if (lastHeldAtMs >= deadlineMs) return { lastHeldAtMs, isStillHeld: true }
     await realSleep(10)
   }
-  return { lastMs, still: false }
+  return { lastHeldAtMs, isStillHeld: false }
 }
 
-/** A time for a reader: whole ms below 100 in steps of 1, above in steps of 10, from 10 s on in s. */
-export function ms(value: number): string {
-  if (Math.abs(value) >= 10_000) return `${(value / 1000).toFixed(1)} s`
-  const step = Math.abs(value) < 100 ? 1 : 10
-  return `${(Math.round(value / step) * step).toLocaleString('en-US')} ms`
+/** Rounds a duration for the report, for example to "74 ms", "2,150 ms" or "12.0 s". */
+export function formatMs(durationMs: number): string {
+  if (Math.abs(durationMs) >= 10_000) return `${(durationMs / 1000).toFixed(1)} s`
+  const stepMs = Math.abs(durationMs) < 100 ? 1 : 10
+  return `${(Math.round(durationMs / stepMs) * stepMs).toLocaleString('en-US')} ms`
 }
 
-/** The name of an error, for a table. */
-export function nameOf(error: unknown): string {
+/** The most specific name of an error. If its `name` is generic, this is the name of its class, or its `code`. */
+export function errorName(error: unknown): string {
   if (!(error instanceof Error)) return String(error)
   const name = error.name === 'Error' ? error.constructor.name : error.name
   const { code } = error as { code?: unknown }

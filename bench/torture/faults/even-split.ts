@@ -1,56 +1,82 @@
-// Four independent servers, two callers, each nearer to two of them: each gets two votes, and three are a majority.
+// Can two clients recover from a split vote? With four independent servers, a lock needs three. If each client gets
+// two, neither holds the lock, and they block each other until one of them gives up its servers.
+//
+// 1. Each client connects to the four servers through its own proxies.
+// 2. The proxies delay the first client's requests to servers 2 and 3, and the second client's to servers 0 and 1.
+// 3. Both clients request the lock at the same time, and each wins the two servers that it reaches first.
+// 4. A client that gets the lock works for 100 ms and releases it.
+//
+// Pass:    both clients get the lock, one after the other.
+// Partial: at least one gets the lock, but a call rejects.
+// Fail:    both hold the lock at once, neither gets it, or a call is still pending at the timeout.
+// N/a:     the library supports only one server.
+//
+// Each library retries with its default settings. The timeout is over twice the TTL, so a library can also pass by
+// waiting for the split votes to expire. Results can vary between runs, because they depend on the timing of retries.
 import type { Library } from '../../peers/library.js'
-import { type Fault, none, TIMEOUT_MS } from '../fault.js'
-import { type End, ms, nameOf, nowMs, realSleep, watch } from '../watching.js'
-import { KEY, type World } from '../world.js'
+import { type Fault, notApplicable, TIMEOUT_MS } from '../fault.js'
+import { errorName, formatMs, nowMs, type Outcome, observe, realSleep } from '../watching.js'
+import { KEY, type Testbed } from '../world.js'
 
 const TTL_MS = 5_000
-const FARTHER_MS = 100
+const REQUEST_DELAY_MS = 100
 const WORK_MS = 100
 
-/** A caller to whom half of the servers are farther. */
-async function caller(library: Library, world: World, far: readonly number[]) {
-  const proxies = await Promise.all(world.servers.map((server) => world.proxy(server)))
-  const locks = await world.open(library, { ports: proxies.map(({ port }) => port) })
-  for (const place of far) proxies[place]?.slow(FARTHER_MS, 'toServer')
-  return locks
+/** Connects a client to all servers, and then delays its requests to the servers with the given indexes. */
+async function connectWithDelays(library: Library, testbed: Testbed, distantServers: readonly number[]) {
+  const proxies = await Promise.all(testbed.servers.map((server) => testbed.startProxy(server)))
+  const client = await testbed.connect(library, { ports: proxies.map(({ port }) => port) })
+  for (const index of distantServers) proxies[index]?.slow(REQUEST_DELAY_MS, 'toServer')
+  return client
 }
 
 export const evenSplit: Fault = {
   name: 'even-split',
   title: 'The votes are split evenly',
-  what: 'Four independent servers. Two clients ask at the same time; requests to two of the servers take 100 ms longer, other two for each, so each gets two votes. The work takes 100 ms. ttl 5 s.',
+  description:
+    'Four independent servers. Two clients ask at the same time; requests to two of the servers take 100 ms longer, other two for each, so each gets two votes. The work takes 100 ms. ttl 5 s.',
   expected: 'both get in, one after the other',
-  servers: 4,
-  async run(library, world) {
-    if (!library.quorum) return none('works on one server only')
-    const callers = [await caller(library, world, [2, 3]), await caller(library, world, [0, 1])]
-    const startMs = nowMs()
-    const grantsMs: number[] = []
-    let inside = 0
-    let together = false
-    const ends = await Promise.all(
-      callers.map((locks) => {
-        const holding = locks.hold(KEY, TTL_MS, async () => {
-          grantsMs.push(nowMs() - startMs)
-          together ||= ++inside > 1
+  serverCount: 4,
+  async run(library, testbed) {
+    if (!library.quorum) return notApplicable('works on one server only')
+    const clients = [
+      await connectWithDelays(library, testbed, [2, 3]),
+      await connectWithDelays(library, testbed, [0, 1]),
+    ]
+
+    const startedAtMs = nowMs()
+    const grantDelaysMs: number[] = []
+    let holderCount = 0
+    let hadTwoHolders = false
+    const outcomes = await Promise.all(
+      clients.map((client) => {
+        const holding = client.hold(KEY, TTL_MS, async () => {
+          grantDelaysMs.push(nowMs() - startedAtMs)
+          hadTwoHolders ||= ++holderCount > 1
           await realSleep(WORK_MS)
-          inside--
+          holderCount--
         })
-        return watch(holding, TIMEOUT_MS)
+        return observe(holding, TIMEOUT_MS)
       }),
     )
-    const when = grantsMs.map(ms).join(' and ')
-    if (together) return { did: `both were inside at once, after ${when}`, result: 'no' }
-    const failures = ends.flatMap(failure)
-    if (failures.length === 0) return { did: `both got in, after ${when}`, result: 'yes' }
-    const one = grantsMs.length > 0 ? `one got in after ${when}; ` : ''
-    const hangs = ends.some(({ is }) => is === 'open')
-    return { did: `${one}${failures.join('; ')}`, result: hangs || grantsMs.length === 0 ? 'no' : 'in part' }
+
+    const delaysText = grantDelaysMs.map(formatMs).join(' and ')
+    if (hadTwoHolders) return { did: `both were inside at once, after ${delaysText}`, result: 'no' }
+
+    const failures = outcomes.flatMap(describeFailure)
+    if (failures.length === 0) return { did: `both got in, after ${delaysText}`, result: 'yes' }
+
+    const grantText = grantDelaysMs.length > 0 ? `one got in after ${delaysText}; ` : ''
+    const hasPendingCall = outcomes.some(({ kind }) => kind === 'open')
+    return {
+      did: `${grantText}${failures.join('; ')}`,
+      result: hasPendingCall || grantDelaysMs.length === 0 ? 'no' : 'in part',
+    }
   },
 }
 
-function failure(end: End<void>): string[] {
-  if (end.is === 'open') return [`an acquire had not ended after ${ms(end.tookMs)}`]
-  return end.is === 'error' ? [`${nameOf(end.error)} after ${ms(end.tookMs)}`] : []
+/** Returns an empty list if the call succeeded. */
+function describeFailure(outcome: Outcome<void>): string[] {
+  if (outcome.kind === 'open') return [`an acquire had not ended after ${formatMs(outcome.tookMs)}`]
+  return outcome.kind === 'error' ? [`${errorName(outcome.error)} after ${formatMs(outcome.tookMs)}`] : []
 }
