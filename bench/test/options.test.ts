@@ -1,3 +1,5 @@
+// How `npm run bench` gets from its command line to running benchmarks: it parses the options, loads and validates the
+// benchmarks, and runs each in its own process.
 import { readFile } from 'node:fs/promises'
 import { describe, expect, it } from 'vitest'
 import { runEach } from '../harness/all.js'
@@ -8,8 +10,8 @@ import { blockNames } from '../publish/blocks.js'
 import { PAGE } from '../publish/files.js'
 import { HEADLINE_BENCHES, HEADLINES } from '../publish/headlines.js'
 
-describe('the command line', () => {
-  it('takes a name and options', () => {
+describe('the command line of the benchmarks', () => {
+  it('parses the name and options of a benchmark, and has defaults for all of them', () => {
     expect(readOptions(['sqlite', '--peers', '--json', 'out.json', '--rounds', '7', '--seconds', '0.5'])).toEqual({
       name: 'sqlite',
       files: [],
@@ -19,6 +21,7 @@ describe('the command line', () => {
       rounds: 7,
       seconds: 0.5,
     })
+
     expect(readOptions([])).toEqual({
       name: undefined,
       files: [],
@@ -30,41 +33,44 @@ describe('the command line', () => {
     })
   })
 
-  it('takes two files to compare, and --write with --peers', () => {
+  it('accepts compare with two files, and --write together with --peers', () => {
     expect(readOptions(['compare', 'a.json', 'b.json'])).toMatchObject({ name: 'compare', files: ['a.json', 'b.json'] })
     expect(readOptions(['all', '--peers', '--write'])).toMatchObject({ name: 'all', write: true })
   })
 
   it.each([
-    ['a b'],
-    ['--rounds 4'],
+    ['a b'], // two benchmarks
+    ['--rounds 4'], // the minimum is 5
     ['--rounds 5.5'],
     ['--rounds x'],
     ['--seconds 0'],
     ['--seconds Infinity'],
     ['--seconds ='],
-    ['--runs 5'],
+    ['--runs 5'], // an unknown option
     ['compare a.json'],
-    ['all --json out.json'],
+    ['all --json out.json'], // --json stores the result of a single benchmark
     ['headlines --json out.json'],
-    ['redis --write'],
-    ['redis --peers --write --seconds 0.1'],
-  ])('refuses %s', (line) => {
-    expect(() => readOptions(line.split(' '))).toThrow(UsageError)
+    ['redis --write'], // published results need --peers
+    ['redis --peers --write --seconds 0.1'], // published results need the default duration
+  ])('rejects "%s" with a UsageError', (commandLine) => {
+    expect(() => readOptions(commandLine.split(' '))).toThrow(UsageError)
   })
 })
 
-describe('the benchmarks', () => {
-  it('all load, and each is on the benchmarks page, with no block repeated', async () => {
+describe('the catalogue of benchmarks', () => {
+  it('every benchmark loads and appears on the benchmarks page, and no block of the page is repeated', async () => {
     for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('title')
+
     const page = await readFile(new URL(`../../${PAGE}`, import.meta.url), 'utf8')
     const blocks = blockNames(page)
     expect(blocks).toEqual([...new Set(blocks)])
-    const shown = new Set(blocks.map((name) => name.split(':')[0]))
-    expect([...shown].sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
+
+    // A block is named after its benchmark, with an optional suffix after a colon. Two belong to no benchmark.
+    const shownNames = new Set(blocks.map((name) => name.split(':')[0]))
+    expect([...shownNames].sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
   })
 
-  it("have 21 rounds for the README's table, which has at most six rows", async () => {
+  it('the README shows at most six rows, and their benchmarks run 21 rounds', async () => {
     expect(HEADLINES.length).toBeLessThanOrEqual(6)
     for (const name of HEADLINE_BENCHES) expect((await load(name)).rounds, name).toBe(21)
   })
@@ -72,30 +78,34 @@ describe('the benchmarks', () => {
   it.each([
     ['two subjects of one name', { name: 'a' }],
     ['no subject c', { name: 'b', against: 'c' }],
-  ])('are refused with %s', (message, second) => {
+  ])('check() throws for a benchmark that has %s', (message, invalidSubject) => {
     const run = async () => ({})
-    const having = (other: Subject) => ({
+    const benchmarkWith = (secondSubject: Subject) => ({
       title: 'x',
       seconds: 1,
       subjects: [
         { name: 'a', run },
-        { ...other, run },
+        { ...secondSubject, run },
       ],
     })
-    expect(() => check('x', having({ name: 'b', against: 'a' }))).not.toThrow()
-    expect(() => check('x', having(second))).toThrow(message)
+
+    expect(() => check('x', benchmarkWith({ name: 'b', against: 'a' }))).not.toThrow()
+    expect(() => check('x', benchmarkWith(invalidSubject))).toThrow(message)
   })
 })
 
-describe('a run of all benchmarks', () => {
-  it('goes on after one that fails and one that hangs, and names them', () => {
+describe('runEach', () => {
+  it('continues after a benchmark that fails or times out, and returns the names of those benchmarks', () => {
     const programs: Record<string, string> = {
       fails: 'process.exit(1)',
       works: '',
       hangs: 'setInterval(() => {}, 1_000)',
     }
-    const argsOf = (name: string) => ['-e', `${programs[name]};`]
-    expect(runEach(['fails', 'works', 'fails'], argsOf)).toEqual(['fails', 'fails'])
-    expect(runEach(['hangs', 'hangs'], argsOf, 100)).toEqual(['hangs', 'hangs'])
+    // The semicolon keeps the argument of -e from being empty.
+    const nodeArgs = (name: string) => ['-e', `${programs[name]};`]
+    const timeoutMs = 100
+
+    expect(runEach(['fails', 'works', 'fails'], nodeArgs)).toEqual(['fails', 'fails'])
+    expect(runEach(['hangs', 'hangs'], nodeArgs, timeoutMs)).toEqual(['hangs', 'hangs'])
   })
 })
