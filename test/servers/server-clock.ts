@@ -16,7 +16,7 @@ export function initServerClock(folder: string): Record<string, string> {
     FAKETIME_TIMESTAMP_FILE: join(folder, 'clock'),
     FAKETIME_NO_CACHE: '1',
     FAKETIME_DONT_FAKE_MONOTONIC: '1',
-    // Disables a libfaketime workaround that makes timed waits end immediately, so that MySQL 8.0 never becomes ready.
+    // Disables a libfaketime workaround. With it, timed waits end immediately, and MySQL 8.0 never becomes ready.
     FAKETIME_FORCE_MONOTONIC_FIX: '0',
   }
 }

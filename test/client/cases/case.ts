@@ -95,7 +95,7 @@ export function createCaseFixture(createClient: (store: LeaseStore) => CaseClien
   }
 }
 
-/** Fails the case. The cases that the naive client must fail match this message. */
+/** Fails the case. For the naive client, the message must match the case's expected failure. */
 export function fail(message: string): never {
   throw new Error(message)
 }

@@ -1,4 +1,4 @@
-// Loses a lease to the given fault, and then acquires the key nextLease. It installs no handler for uncaught errors, so
+// Loses a lease to the given fault, and then acquires the key again. It installs no handler for uncaught errors, so
 // an error that escapes from the client crashes the process.
 import { memoryStore } from 'holdfast/memory'
 import { faultyStore } from 'holdfast/testing'
