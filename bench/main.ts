@@ -3,7 +3,7 @@ import { readFile, writeFile } from 'node:fs/promises'
 import { fileURLToPath } from 'node:url'
 import { runEach } from './harness/all.js'
 import { ROUNDS_MIN } from './harness/benchmark.js'
-import { listing, load, names } from './harness/catalogue.js'
+import { formatListing, load, names } from './harness/catalogue.js'
 import { compare } from './harness/compare.js'
 import { machine } from './harness/machine.js'
 import { type Options, readOptions, USAGE, UsageError } from './harness/options.js'
@@ -16,8 +16,8 @@ import { publish } from './publish/files.js'
 import { HEADLINE_BENCHES } from './publish/headlines.js'
 
 const EXIT_USAGE = 64
-/** At its default length, a benchmark that takes longer than this hangs. */
-const LIMIT_MS = 400_000
+/** With the default rounds and duration, a benchmark that runs for longer than this is considered hung. */
+const TIMEOUT_MS = 400_000
 
 async function runOne(bench: string, options: Options): Promise<void> {
   const benchmark = await load(bench)
@@ -29,19 +29,22 @@ async function runOne(bench: string, options: Options): Promise<void> {
     withPeers: options.peers,
     onProgress: (text: string) => console.error(`${bench}: ${text}`),
   }
+
   const when = new Date().toISOString()
   const measured = await (isRates ? runSlices(benchmark, pace) : runRounds(benchmark, pace))
   const result: Result = { bench, when, machine: machine(), ...measured }
+
   console.log(`\n${benchmark.title} (${Math.round(process.uptime())} s)\n\n${table(result)}\n`)
   if (options.json !== undefined) await writeFile(options.json, `${JSON.stringify(result, null, 2)}\n`)
   if (options.write) await publish(result)
 }
 
+/** Repeats the command line for each benchmark, with its name in place of `all` or `headlines`. */
 async function runSeveral(benches: readonly string[], args: readonly string[], options: Options): Promise<boolean> {
   const { name: group, rounds, seconds } = options
   const program = [...process.execArgv, fileURLToPath(import.meta.url)]
-  const argsOf = (name: string) => [...program, ...args.map((arg) => (arg === group ? name : arg))]
-  const failed = runEach(benches, argsOf, (rounds ?? seconds) === undefined ? LIMIT_MS : undefined)
+  const nodeArgsFor = (name: string) => [...program, ...args.map((arg) => (arg === group ? name : arg))]
+  const failed = runEach(benches, nodeArgsFor, (rounds ?? seconds) === undefined ? TIMEOUT_MS : undefined)
   console.log(failed.length === 0 ? 'All benchmarks have run.' : `Failed: ${failed.join(', ')}`)
   return failed.length === 0
 }
@@ -61,6 +64,7 @@ async function main(args: readonly string[]): Promise<boolean> {
   const options = readOptions(args)
   const { name, files } = options
   if (options.peers && !areInstalled()) throw new UsageError(MISSING)
+
   if (name === 'all') return runSeveral(await names(), args, options)
   if (name === 'headlines') return runSeveral(HEADLINE_BENCHES, args, options)
   if (name === 'compare') {
@@ -68,20 +72,20 @@ async function main(args: readonly string[]): Promise<boolean> {
     console.log(text)
     return agree
   }
-  if (name === undefined) console.log(`${USAGE}\n\n${await listing()}`)
+  if (name === undefined) console.log(`${USAGE}\n\n${await formatListing()}`)
   else if ((await names()).includes(name)) await runOne(name, options)
   else throw new UsageError(`there is no benchmark ${name}`)
   return true
 }
 
-// Servers and workers end with this process, which a signal alone would not do.
+// Servers and workers are stopped when this process exits, but would survive if a signal killed it directly.
 for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(1))
 try {
   process.exitCode = (await main(process.argv.slice(2))) ? 0 : 1
 } catch (error) {
   if (!(error instanceof UsageError)) throw error
-  console.error(`${error.message}\n\n${USAGE}\n\n${await listing()}`)
+  console.error(`${error.message}\n\n${USAGE}\n\n${await formatListing()}`)
   process.exitCode = EXIT_USAGE
 }
-// Some peers keep timers or connections that cannot be closed.
+// Exit explicitly once stdout is flushed, because some peers keep timers or connections that cannot be closed.
 process.stdout.write('', () => process.exit())

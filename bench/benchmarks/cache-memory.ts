@@ -1,7 +1,8 @@
-// Hits in process memory. Holdfast keeps its copies in step with Redis meanwhile; the others have no second level.
+// Measures cache hits in process memory. Holdfast also keeps its local copies in sync with Redis during the test,
+// whereas the other libraries run without a second cache level.
 import type { CacheLibrary } from '../cache-races/library.js'
 import { ONE, type Rates } from '../harness/benchmark.js'
-import { type Hits, hits } from '../measure/cache.js'
+import { compareHits, type HitOptions } from '../measure/cache.js'
 import { localRedis } from '../measure/redis.js'
 import { lruCache } from '../peers/caches.js'
 import { areInstalled } from '../peers/load.js'
@@ -16,12 +17,18 @@ const baseline: CacheLibrary = {
   },
 }
 
-const callOf: Hits['callOf'] = (cache, keys) => (_, n) => cache.get(keys[n % keys.length] as string)
+const callOf: HitOptions['callOf'] = (cache, keys) => (_, n) => cache.get(keys[n % keys.length] as string)
 
 export default {
   title: 'Cache hits in process memory',
   seconds: 0.24,
   comparisons: [
-    hits({ level: 'memory', baseline, connect: localRedis, columns: [{ ...ONE, callsPerReading: 200 }], callOf }),
+    compareHits({
+      level: 'memory',
+      baseline,
+      connect: localRedis,
+      columns: [{ ...ONE, callsPerReading: 200 }],
+      callOf,
+    }),
   ],
 } satisfies Rates

@@ -1,4 +1,4 @@
-// Writes through a journal against one transaction for each write.
+// Compares write-behind, which confirms a write once it is in a journal table, with one transaction for each write.
 import { createCache } from 'holdfast/cache'
 import { postgresJournal } from 'holdfast/postgres'
 import { redisCacheStore } from 'holdfast/redis'
@@ -16,7 +16,7 @@ const save = (tx: pg.PoolClient, entries: readonly (readonly [number, number])[]
     entries.map(([, n]) => n),
   ])
 
-const subject = (name: string, journal?: { coalesce: boolean }): SampledSubject => ({
+const createSubject = (name: string, journal?: { coalesce: boolean }): SampledSubject => ({
   name,
   async run(seconds, defer) {
     const [pool, redis] = await Promise.all([emptyPostgres(defer), emptyRedis(defer)])
@@ -33,23 +33,29 @@ const subject = (name: string, journal?: { coalesce: boolean }): SampledSubject 
     await Promise.all(Array.from({ length: ROWS }, (_, id) => items.set(id, 0)))
 
     let writes = 0
-    const startMs = performance.now()
-    const caller = async () => {
-      while (performance.now() - startMs < 1_000 * seconds) await items.set(writes % ROWS, ++writes)
+    const startedAtMs = performance.now()
+    const runCaller = async () => {
+      while (performance.now() - startedAtMs < 1_000 * seconds) await items.set(writes % ROWS, ++writes)
     }
-    await Promise.all(Array.from({ length: CALLERS }, caller))
-    const confirmedMs = performance.now() - startMs
+    await Promise.all(Array.from({ length: CALLERS }, runCaller))
+    const confirmedAfterMs = performance.now() - startedAtMs
+
     await cache.close()
     // `close` saves for five seconds at most, and leaves the rest to the next cache.
     while (journal && (await pool.query('select from holdfast_journal limit 1')).rowCount) {
-      const next = createCache()
-      next.namespace<number, number>('items', { writeBehind: postgresJournal(pool, { save, ...journal }) })
-      await next.close()
+      const nextCache = createCache()
+      nextCache.namespace<number, number>('items', { writeBehind: postgresJournal(pool, { save, ...journal }) })
+      await nextCache.close()
     }
-    const savedMs = performance.now() - startMs
+    const savedAfterMs = performance.now() - startedAtMs
+
+    // Each write stores its sequence number in the next row in turn, so the last `ROWS` writes cover every row.
     const { rowCount } = await pool.query('select from items where n > $1', [writes - ROWS])
     if (journal && rowCount !== ROWS) throw new Error('some rows lack their last value')
-    return { 'confirmed/s': (1_000 * writes) / confirmedMs, 'saved to their rows/s': (1_000 * writes) / savedMs }
+    return {
+      'confirmed/s': (1_000 * writes) / confirmedAfterMs,
+      'saved to their rows/s': (1_000 * writes) / savedAfterMs,
+    }
   },
 })
 
@@ -57,8 +63,8 @@ export default {
   title: `${CALLERS} callers set ${ROWS} rows in Postgres, behind a cache in Redis`,
   seconds: 0.6,
   subjects: [
-    subject('one transaction each'),
-    subject('write-behind', { coalesce: false }),
-    subject('with coalesce', { coalesce: true }),
+    createSubject('one transaction each'),
+    createSubject('write-behind', { coalesce: false }),
+    createSubject('with coalesce', { coalesce: true }),
   ],
 } satisfies Samples

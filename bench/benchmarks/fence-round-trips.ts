@@ -1,4 +1,5 @@
-// The round trips of the writes of the benchmark `fence`, with each client. They decide its cost on a distant database.
+// Counts the round trips of each write in the `fence` benchmark, for each driver. With a distant database, round trips
+// determine what a fence costs.
 import { MongoClient } from 'mongodb'
 import { createPool } from 'mysql2/promise'
 import postgres from 'postgres'
@@ -12,8 +13,8 @@ import type { Defer, SampledSubject, Samples } from '../harness/benchmark.js'
 import { spread } from '../harness/statistics.js'
 import {
   BY_HAND,
-  grants,
-  STEPS,
+  GRANT_STEPS,
+  grantSequence,
   type Writes,
   withIoredis,
   withMongodb,
@@ -24,8 +25,11 @@ import {
 import { redisAt } from '../measure/redis.js'
 import { countingProxy } from '../measure/round-trips.js'
 
-/** The median of these calls leaves out logins, heartbeats and the preparation of statements. */
+/**
+ * Taking the median of several calls excludes occasional traffic: authentication, heartbeats and preparing statements.
+ */
 const CALLS = 7
+/** Each column has a title, a method of `Writes`, and a pattern of grants from `GRANT_STEPS`. */
 const COLUMNS = [
   ['by hand', BY_HAND, 'new token'],
   ['admit, lock', 'admit', 'new token'],
@@ -35,28 +39,29 @@ const COLUMNS = [
   ['set', 'set', 'new token'],
 ] as const
 
-type Open = (port: number, defer: Defer) => Promise<Partial<Writes<'admit' | 'transaction' | 'set'>>>
+type OpenWrites = (port: number, defer: Defer) => Promise<Partial<Writes<'admit' | 'transaction' | 'set'>>>
 
-function subject(
+function createSubject(
   name: string,
-  servers: { start(): Promise<{ port: number; stop(): unknown }> },
-  open: Open,
+  serverClass: { start(): Promise<{ port: number; stop(): unknown }> },
+  open: OpenWrites,
 ): SampledSubject {
   return {
     name,
     table: 'round trips',
     async run(_seconds, defer) {
-      const server = await servers.start()
+      const server = await serverClass.start()
       defer(() => server.stop())
       const proxy = await countingProxy(server.port, defer)
       const writes = await open(proxy.port, defer)
+
       const sample: Record<string, number> = {}
-      for (const [column, way, step] of COLUMNS) {
-        const write = writes[way]
+      for (const [column, method, step] of COLUMNS) {
+        const write = writes[method]
         if (write === undefined) continue
-        const grantOf = grants(column, STEPS[step])
+        const grantForCall = grantSequence(column, GRANT_STEPS[step])
         const counts: number[] = []
-        for (let n = 0; n < CALLS; n++) counts.push(await proxy.roundTripsOf(() => write(grantOf(n))))
+        for (let n = 0; n < CALLS; n++) counts.push(await proxy.roundTripsOf(() => write(grantForCall(n))))
         sample[column] = spread(counts).median
       }
       return sample
@@ -67,7 +72,7 @@ function subject(
 const postgresUrl = (port: number): string => `postgres://postgres@127.0.0.1:${port}/postgres`
 
 const postgresJs =
-  (open: typeof postgres): Open =>
+  (open: typeof postgres): OpenWrites =>
   (port, defer) => {
     const sql = open(postgresUrl(port), { onnotice: () => {} })
     defer(() => sql.end())
@@ -76,26 +81,26 @@ const postgresJs =
 
 export default {
   title: 'The round trips of a fenced write without contention',
-  seconds: 1, // A sample is a fixed number of calls, whatever this says.
+  seconds: 1, // Ignored, because a sample is a fixed number of calls.
   isSingle: true,
   subjects: [
-    subject('pg', PostgresServer, (port, defer) => {
+    createSubject('pg', PostgresServer, (port, defer) => {
       const pool = createPgPool(postgresUrl(port))
       defer(() => pool.end())
       return withPg(pool)
     }),
-    subject('postgres.js 3', PostgresServer, postgresJs(postgres)),
-    subject('postgres.js 4', PostgresServer, postgresJs(postgres4 as never)),
-    subject('mysql2 on MariaDB', MysqlServer, (port, defer) => {
+    createSubject('postgres.js 3', PostgresServer, postgresJs(postgres)),
+    createSubject('postgres.js 4', PostgresServer, postgresJs(postgres4 as never)),
+    createSubject('mysql2 on MariaDB', MysqlServer, (port, defer) => {
       const pool = createPool(`mysql://root@127.0.0.1:${port}/test`)
       defer(() => pool.end())
       return withMysql2(pool)
     }),
-    subject('mongodb', MongodbServer, (port, defer) => {
+    createSubject('mongodb', MongodbServer, (port, defer) => {
       const client = new MongoClient(`mongodb://127.0.0.1:${port}/test?directConnection=true`)
       defer(() => client.close())
       return withMongodb(client.db())
     }),
-    subject('ioredis', RedisServer, (port, defer) => withIoredis(redisAt(port, defer))),
+    createSubject('ioredis', RedisServer, (port, defer) => withIoredis(redisAt(port, defer))),
   ],
 } satisfies Samples

@@ -1,11 +1,11 @@
-// The cost of a fence when no other holder is in the way. Each call writes one row. The baseline checks the token by
-// hand, with one upsert in the same transaction, or in the same script. The added milliseconds are relative to the same
+// Measures what a fence adds to an uncontended write of one row. The baseline checks the token by hand, with one upsert
+// in the same transaction or, on Redis, in the same script. The "added ms" table compares each write with the same
 // write without any check.
 import type { Comparison, Defer, RateSubject, Rates } from '../harness/benchmark.js'
 import {
   BY_HAND,
-  grants,
-  STEPS,
+  GRANT_STEPS,
+  grantSequence,
   UNFENCED,
   type Writes,
   withIoredis,
@@ -18,25 +18,25 @@ import { mysqlPool } from '../measure/mysql.js'
 import { postgresPool } from '../measure/postgres.js'
 import { localRedis } from '../measure/redis.js'
 
-function comparisons<Way extends string>(
+function createComparisons<Method extends string>(
   store: string,
-  open: (defer: Defer) => Promise<Writes<Way>>,
-  ways: readonly NoInfer<Way>[],
+  open: (defer: Defer) => Promise<Writes<Method>>,
+  methods: readonly NoInfer<Method>[],
 ): Comparison[] {
-  return Object.entries(STEPS).map(([title, step]) => {
-    const subject = (way: keyof Writes<Way>): RateSubject => ({
-      name: `${store}, ${way}`,
+  return Object.entries(GRANT_STEPS).map(([title, step]) => {
+    const createSubject = (method: keyof Writes<Method>): RateSubject => ({
+      name: `${store}, ${method}`,
       async open(defer) {
-        const write = (await open(defer))[way]
-        const grantOf = grants(`${way}:${title}`, step)
-        return (_, n) => write(grantOf(n))
+        const write = (await open(defer))[method]
+        const grantForCall = grantSequence(`${method}:${title}`, step)
+        return (_, n) => write(grantForCall(n))
       },
     })
-    const addedTo = subject(UNFENCED)
+    const addedTo = createSubject(UNFENCED)
     return {
       columns: [{ title, inFlight: 1 }],
-      baseline: subject(BY_HAND),
-      subjects: [...ways.map(subject), addedTo],
+      baseline: createSubject(BY_HAND),
+      subjects: [...methods.map(createSubject), addedTo],
       addedTo,
     }
   })
@@ -46,9 +46,9 @@ export default {
   title: 'A fenced write without contention',
   seconds: 0.32,
   comparisons: [
-    ...comparisons('Postgres', (defer) => postgresPool(defer).then(withPg), ['admit', 'transaction']),
-    ...comparisons('MariaDB', (defer) => mysqlPool(defer).then(withMysql2), ['admit', 'transaction']),
-    ...comparisons('MongoDB', (defer) => mongodbDb(defer).then(withMongodb), ['admit', 'transaction']),
-    ...comparisons('Redis', (defer) => localRedis(defer).then(withIoredis), ['set']),
+    ...createComparisons('Postgres', (defer) => postgresPool(defer).then(withPg), ['admit', 'transaction']),
+    ...createComparisons('MariaDB', (defer) => mysqlPool(defer).then(withMysql2), ['admit', 'transaction']),
+    ...createComparisons('MongoDB', (defer) => mongodbDb(defer).then(withMongodb), ['admit', 'transaction']),
+    ...createComparisons('Redis', (defer) => localRedis(defer).then(withIoredis), ['set']),
   ],
 } satisfies Rates

@@ -1,5 +1,5 @@
-// The cost of `once` for a new key and no work. The baseline is the least that keeps a record: one write before the work
-// and one after it.
+// Measures the overhead of `once`, with a new key for each call and work that returns immediately. The baseline is the
+// minimum needed to keep a record: one write before the work and one after it.
 import { randomUUID } from 'node:crypto'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { once, type Records } from 'holdfast/idempotency'
@@ -9,7 +9,7 @@ import { redisRecords } from 'holdfast/redis'
 import { sqliteRecords } from 'holdfast/sqlite'
 import type { ResultSetHeader } from 'mysql2/promise'
 import { type Call, type Comparison, type Defer, MANY, ONE, type Rates } from '../harness/benchmark.js'
-import { plainSqlite, SQLITE_SLICE_MS } from '../measure/drivers.js'
+import { openPlainSqlite, SQLITE_SLICE_MS } from '../measure/drivers.js'
 import { mysqlPool } from '../measure/mysql.js'
 import { postgresPool } from '../measure/postgres.js'
 import { type Connect, localRedis } from '../measure/redis.js'
@@ -17,22 +17,22 @@ import { scratchFile } from '../measure/scratch.js'
 
 const FINGERPRINT = 'h1-5c3bbda0a6e0e2b0a8dc2f09ac1ed1a5f3a9a1d6b3d8d5ee1b3b0e9fb2f2ee0d'
 const RESULT = { id: 'payment-1', amount: 100, status: 'paid' }
-const TEXT = JSON.stringify(RESULT)
+const RESULT_JSON = JSON.stringify(RESULT)
 const DAY_MS = 86_400_000
 
 const newKey = () => `tenant-7:POST /payments:${randomUUID()}`
 const work = () => RESULT
 
-async function inRedis(connect: Connect, defer: Defer): Promise<Call> {
+async function redisBaseline(connect: Connect, defer: Defer): Promise<Call> {
   const redis = await connect(defer)
   return async () => {
     const key = newKey()
     if ((await redis.set(key, FINGERPRINT, 'PX', DAY_MS, 'NX')) !== 'OK') throw new Error('not set')
-    await redis.set(key, FINGERPRINT + TEXT, 'PX', DAY_MS, 'XX')
+    await redis.set(key, FINGERPRINT + RESULT_JSON, 'PX', DAY_MS, 'XX')
   }
 }
 
-async function inPostgres(defer: Defer): Promise<Call> {
+async function postgresBaseline(defer: Defer): Promise<Call> {
   const pool = await postgresPool(defer)
   await pool.query(
     'create table naive_record (key text primary key, fingerprint text, state text, result text, at timestamptz default now())',
@@ -43,11 +43,11 @@ async function inPostgres(defer: Defer): Promise<Call> {
     const key = newKey()
     const { rowCount } = await pool.query({ name: 'insert', text: insert, values: [key, FINGERPRINT] })
     if (rowCount !== 1) throw new Error('not inserted')
-    await pool.query({ name: 'update', text: update, values: [key, TEXT] })
+    await pool.query({ name: 'update', text: update, values: [key, RESULT_JSON] })
   }
 }
 
-async function inMysql(defer: Defer): Promise<Call> {
+async function mysqlBaseline(defer: Defer): Promise<Call> {
   const pool = await mysqlPool(defer)
   await pool.query(
     'CREATE TABLE naive_record (record_key VARCHAR(190) PRIMARY KEY, fingerprint VARCHAR(100), state VARCHAR(10), result TEXT, at TIMESTAMP(6) DEFAULT CURRENT_TIMESTAMP(6))',
@@ -58,27 +58,27 @@ async function inMysql(defer: Defer): Promise<Call> {
     const key = newKey()
     const [inserted] = await pool.execute<ResultSetHeader>(insert, [key, FINGERPRINT])
     if (inserted.affectedRows !== 1) throw new Error('not inserted')
-    await pool.execute(update, [TEXT, key])
+    await pool.execute(update, [RESULT_JSON, key])
   }
 }
 
-function inSqlite(defer: Defer): Call {
-  const db = plainSqlite(DatabaseSync, defer)
+function sqliteBaseline(defer: Defer): Call {
+  const db = openPlainSqlite(DatabaseSync, defer)
   db.exec('CREATE TABLE record (key TEXT PRIMARY KEY, fingerprint TEXT, state TEXT, result TEXT, at_ms INTEGER)')
   const insert = db.prepare("INSERT INTO record VALUES (?, ?, 'running', NULL, ?) ON CONFLICT DO NOTHING")
   const update = db.prepare("UPDATE record SET state = 'done', result = ? WHERE key = ? AND state = 'running'")
   return () => {
     const key = newKey()
     if (insert.run(key, FINGERPRINT, Date.now()).changes !== 1) throw new Error('not inserted')
-    update.run(TEXT, key)
+    update.run(RESULT_JSON, key)
   }
 }
 
 type Open<Value> = (defer: Defer) => Promise<Value> | Value
 
-const comparison = (store: string, twoWrites: Open<Call>, openRecords: Open<Records>): Comparison => ({
+const createComparison = (store: string, openBaseline: Open<Call>, openRecords: Open<Records>): Comparison => ({
   columns: [ONE, MANY],
-  baseline: { name: `${store}, two writes`, open: twoWrites },
+  baseline: { name: `${store}, two writes`, open: openBaseline },
   subjects: [
     {
       name: `${store}, once()`,
@@ -92,9 +92,9 @@ const comparison = (store: string, twoWrites: Open<Call>, openRecords: Open<Reco
 })
 
 export const onceInRedis = (connect: Connect): Comparison =>
-  comparison(
+  createComparison(
     'Redis',
-    (defer) => inRedis(connect, defer),
+    (defer) => redisBaseline(connect, defer),
     async (defer) => redisRecords(await connect(defer)),
   )
 
@@ -106,8 +106,8 @@ export default {
   seconds: 0.48,
   comparisons: [
     onceInRedis(localRedis),
-    comparison('Postgres', inPostgres, async (defer) => postgresRecords(await postgresPool(defer))),
-    comparison('MariaDB', inMysql, async (defer) => mysqlRecords(await mysqlPool(defer))),
-    { ...comparison('SQLite', inSqlite, openSqlite), columns: [ONE], sliceMs: SQLITE_SLICE_MS },
+    createComparison('Postgres', postgresBaseline, async (defer) => postgresRecords(await postgresPool(defer))),
+    createComparison('MariaDB', mysqlBaseline, async (defer) => mysqlRecords(await mysqlPool(defer))),
+    { ...createComparison('SQLite', sqliteBaseline, openSqlite), columns: [ONE], sliceMs: SQLITE_SLICE_MS },
   ],
 } satisfies Rates

@@ -1,8 +1,9 @@
-// The cost of a free key in MongoDB. The baseline is the least that gives a token: two writes that wait for a majority.
+// Measures acquiring and releasing an uncontended lock in MongoDB. The baseline is the simplest lock that issues a
+// fencing token: two writes that each wait for a majority.
 import { randomUUID } from 'node:crypto'
 import { mongodbStore } from 'holdfast/mongodb'
 import { type Call, type Defer, MANY, ONE, type Rates } from '../harness/benchmark.js'
-import { acquiring, keyOf, TTL_MS } from '../measure/locks.js'
+import { acquireSubject, TTL_MS, workerKey } from '../measure/locks.js'
 import { mongodbDb } from '../measure/mongodb.js'
 
 interface Lease {
@@ -15,7 +16,7 @@ interface Lease {
 async function twoWrites(defer: Defer): Promise<Call> {
   const leases = (await mongodbDb(defer)).collection<Lease>('naive_leases', { writeConcern: { w: 'majority' } })
   return async (worker, n) => {
-    const [_id, claim] = [keyOf('raw', worker, n), randomUUID()]
+    const [_id, claim] = [workerKey('raw', worker, n), randomUUID()]
     const granted = await leases.findOneAndUpdate(
       { _id, expiresMs: { $lt: Date.now() } },
       { $set: { claim, expiresMs: Date.now() + TTL_MS }, $inc: { token: 1 } },
@@ -35,7 +36,7 @@ export default {
       columns: [ONE, MANY],
       sliceMs: 200, // 64 calls take longer than the default slice.
       baseline: { name: 'two majority writes', open: twoWrites },
-      subjects: [acquiring(async (defer) => mongodbStore(await mongodbDb(defer)))],
+      subjects: [acquireSubject(async (defer) => mongodbStore(await mongodbDb(defer)))],
     },
   ],
 } satisfies Rates

@@ -1,9 +1,10 @@
-// The cost of a free key in MariaDB. The baseline is the least that gives a token: an upsert and a conditional update.
+// Measures acquiring and releasing an uncontended lock in MariaDB. The baseline is the simplest lock that issues a
+// fencing token: an upsert to acquire, and a conditional update to release.
 import { randomUUID } from 'node:crypto'
 import { mysqlStore } from 'holdfast/mysql'
 import type { ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import { type Call, type Defer, HOLDFAST, MANY, ONE, type Rates } from '../harness/benchmark.js'
-import { acquiring, keyOf, TTL_MS } from '../measure/locks.js'
+import { acquireSubject, TTL_MS, workerKey } from '../measure/locks.js'
 import { mysqlPool } from '../measure/mysql.js'
 
 const UPSERT = `INSERT INTO naive_lease (lease_key, token, claim, expires)
@@ -15,13 +16,13 @@ const UPSERT = `INSERT INTO naive_lease (lease_key, token, claim, expires)
 const UPDATE = `UPDATE naive_lease SET expires = '1970-01-02'
   WHERE lease_key = ? AND claim = ? AND expires > UTC_TIMESTAMP(6)`
 
-async function oneRow(defer: Defer): Promise<Call> {
+async function upsertAndUpdate(defer: Defer): Promise<Call> {
   const pool = await mysqlPool(defer)
   await pool.query(
     'CREATE TABLE naive_lease (lease_key VARCHAR(190) PRIMARY KEY, token BIGINT, claim CHAR(36), expires DATETIME(6))',
   )
   return async (worker, n) => {
-    const key = keyOf('raw', worker, n)
+    const key = workerKey('raw', worker, n)
     const claim = randomUUID()
     const [[granted]] = await pool.execute<RowDataPacket[]>(UPSERT, [key, claim, TTL_MS * 1000])
     if (granted?.claim !== claim) throw new Error('not granted')
@@ -33,7 +34,7 @@ async function oneRow(defer: Defer): Promise<Call> {
 async function getLock(defer: Defer): Promise<Call> {
   const pool = await mysqlPool(defer)
   return async (worker, n) => {
-    const values = [keyOf('named', worker, n)]
+    const values = [workerKey('named', worker, n)]
     const session = await pool.getConnection()
     try {
       await session.execute('DO GET_LOCK(?, 0)', values)
@@ -50,9 +51,9 @@ export default {
   comparisons: [
     {
       columns: [ONE, MANY],
-      baseline: { name: 'upsert, update', open: oneRow },
+      baseline: { name: 'upsert, update', open: upsertAndUpdate },
       subjects: [
-        acquiring(async (defer) => mysqlStore(await mysqlPool(defer))),
+        acquireSubject(async (defer) => mysqlStore(await mysqlPool(defer))),
         { name: 'GET_LOCK', against: HOLDFAST, open: getLock },
       ],
     },

@@ -1,9 +1,10 @@
-// The cost of a free key in NATS. The baseline is two writes, each conditional on the revision of the one before.
+// Measures acquiring and releasing an uncontended lock in NATS. The baseline is two writes, each conditional on the
+// revision of the previous one.
 import { randomUUID } from 'node:crypto'
 import { natsStore } from 'holdfast/nats'
 import { NatsServer } from '../../test/servers/nats.js'
 import { type Call, type Defer, MANY, ONE, type Rates } from '../harness/benchmark.js'
-import { acquiring, keyOf } from '../measure/locks.js'
+import { acquireSubject, workerKey } from '../measure/locks.js'
 import { natsBucket } from '../measure/nats.js'
 
 let server: Promise<NatsServer> | undefined
@@ -17,9 +18,9 @@ async function twoWrites(defer: Defer): Promise<Call> {
   const bucket = await openBucket(defer)
   const revisions = new Map<string, number>()
   return async (worker, n) => {
-    const key = keyOf('raw', worker, n)
-    const taken = await bucket.put(key, randomUUID(), { previousSeq: revisions.get(key) ?? 0 })
-    revisions.set(key, await bucket.put(key, '', { previousSeq: taken }))
+    const key = workerKey('raw', worker, n)
+    const acquiredRevision = await bucket.put(key, randomUUID(), { previousSeq: revisions.get(key) ?? 0 })
+    revisions.set(key, await bucket.put(key, '', { previousSeq: acquiredRevision }))
   }
 }
 
@@ -30,7 +31,7 @@ export default {
     {
       columns: [ONE, MANY],
       baseline: { name: 'two conditional writes', open: twoWrites },
-      subjects: [acquiring(async (defer) => natsStore(await openBucket(defer)))],
+      subjects: [acquireSubject(async (defer) => natsStore(await openBucket(defer)))],
     },
   ],
 } satisfies Rates

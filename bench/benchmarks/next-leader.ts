@@ -1,24 +1,27 @@
-// The time from the return of one leader's function to the start of the next leader's, in round trips to the store.
+// Measures the gap between one leader's function returning and the next leader's starting, in round trips to the store.
 import type { LeaseClient } from 'holdfast'
 import { realSleep, waitUntil } from '../../test/servers/waiting.js'
 import type { Samples } from '../harness/benchmark.js'
 import { gapSubject, recordGaps } from '../measure/distant-store.js'
 
 /** Enough for a candidate to join the queue and subscribe to wake-ups. */
-const STAND_BY_MS = 200
+const STANDBY_MS = 200
 
-async function measure(open: () => LeaseClient, seconds: number): Promise<number[]> {
+async function measure(openClient: () => LeaseClient, seconds: number): Promise<number[]> {
   const gapsMs: number[] = []
   const work = recordGaps(gapsMs)
-  const [first, second] = [open(), open()]
+  const [first, second] = [openClient(), openClient()]
+
   let leader = first.elect('mailer', work)
   await waitUntil('a leader', () => leader.lease)
-  for (const endMs = performance.now() + 1_000 * seconds; performance.now() < endMs; ) {
-    const next = (gapsMs.length % 2 === 0 ? second : first).elect('mailer', work)
-    await realSleep(STAND_BY_MS)
+
+  for (const endAtMs = performance.now() + 1_000 * seconds; performance.now() < endAtMs; ) {
+    // The two clients take turns: one waits as the standby while the other steps down.
+    const standby = (gapsMs.length % 2 === 0 ? second : first).elect('mailer', work)
+    await realSleep(STANDBY_MS)
     await leader.stop()
-    await waitUntil('the next leader', () => next.lease)
-    leader = next
+    await waitUntil('the next leader', () => standby.lease)
+    leader = standby
   }
   return gapsMs
 }

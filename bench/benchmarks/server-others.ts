@@ -1,10 +1,10 @@
-// Requests a second of a web server whose handler calls a distant Redis, a Cluster, or `once`.
+// Measures the throughput of a web server whose handler calls a distant Redis, a Redis Cluster, or `once`.
 import type { Rates } from '../harness/benchmark.js'
 import { distantRedis, roundTripNote } from '../measure/distant-redis.js'
 import { localRedis } from '../measure/redis.js'
 import { clusterLocks, redisCluster } from '../measure/redis-cluster.js'
 import { redisLocks } from '../measure/redis-locks.js'
-import { cacheHits, onRedis, served, turnsNote } from '../measure/served.js'
+import { behindWebServer, cacheHits, turnsNote, withPipelinedBaseline } from '../measure/served.js'
 import { onceInRedis } from './idempotency.js'
 
 const SLICE_MS = 250
@@ -12,11 +12,11 @@ const SLICE_MS = 250
 export default {
   title: 'Requests to a web server, with a distant Redis, a Cluster, or `once`',
   seconds: (2 * SLICE_MS) / 1_000,
-  comparisons: served(SLICE_MS, {
-    'A lock in Redis, 1 ms away': onRedis(redisLocks, distantRedis),
-    'A cache hit in Redis, 1 ms away': onRedis(cacheHits, distantRedis),
-    '`once` in Redis': onRedis(onceInRedis, localRedis),
-    'A lock in a Redis Cluster': onRedis(clusterLocks, redisCluster),
+  comparisons: behindWebServer(SLICE_MS, {
+    'A lock in Redis, 1 ms away': withPipelinedBaseline(redisLocks, distantRedis),
+    'A cache hit in Redis, 1 ms away': withPipelinedBaseline(cacheHits, distantRedis),
+    '`once` in Redis': withPipelinedBaseline(onceInRedis, localRedis),
+    'A lock in a Redis Cluster': withPipelinedBaseline(clusterLocks, redisCluster),
   }),
   note: async () => `${turnsNote(SLICE_MS)} ${await roundTripNote()}`,
 } satisfies Rates

@@ -1,8 +1,9 @@
-// The cost of a free key in an SQLite file, with each installed driver. The baseline is an upsert and a delete.
+// Measures acquiring and releasing an uncontended lock in an SQLite file, with each installed driver. The baseline is
+// an upsert and a delete.
 import { type SqliteDatabase, sqliteStore } from 'holdfast/sqlite'
 import { type Call, type Comparison, ONE, type Rates } from '../harness/benchmark.js'
-import { type Driver, drivers, plainSqlite, SQLITE_SLICE_MS } from '../measure/drivers.js'
-import { acquiring, keyOf, TTL_MS } from '../measure/locks.js'
+import { type Driver, installedDrivers, openPlainSqlite, SQLITE_SLICE_MS } from '../measure/drivers.js'
+import { acquireSubject, TTL_MS, workerKey } from '../measure/locks.js'
 import { scratchFile } from '../measure/scratch.js'
 
 function upsertAndDelete(db: SqliteDatabase): Call {
@@ -11,7 +12,7 @@ function upsertAndDelete(db: SqliteDatabase): Call {
     DO UPDATE SET claim = excluded.claim, expires_ms = excluded.expires_ms WHERE expires_ms <= ?`)
   const remove = db.prepare('DELETE FROM lock WHERE key = ? AND claim = ?')
   return (worker, n) => {
-    const [key, claim, nowMs] = [keyOf('raw', worker, n), `claim:${n}`, Date.now()]
+    const [key, claim, nowMs] = [workerKey('raw', worker, n), `claim:${n}`, Date.now()]
     if (upsert.run(key, claim, nowMs + TTL_MS, nowMs).changes !== 1) throw new Error('not granted')
     remove.run(key, claim)
   }
@@ -20,12 +21,12 @@ function upsertAndDelete(db: SqliteDatabase): Call {
 const comparison = ({ name, Database }: Driver): Comparison => ({
   columns: [{ ...ONE, title: name }],
   sliceMs: SQLITE_SLICE_MS,
-  baseline: { name: 'upsert, delete', open: (defer) => upsertAndDelete(plainSqlite(Database, defer)) },
-  subjects: [acquiring((defer) => sqliteStore({ path: scratchFile(defer), Database, synchronous: 'normal' }))],
+  baseline: { name: 'upsert, delete', open: (defer) => upsertAndDelete(openPlainSqlite(Database, defer)) },
+  subjects: [acquireSubject((defer) => sqliteStore({ path: scratchFile(defer), Database, synchronous: 'normal' }))],
 })
 
 export default {
   title: 'Acquire and release in an SQLite file',
   seconds: 0.6,
-  comparisons: drivers().map(comparison),
+  comparisons: installedDrivers().map(comparison),
 } satisfies Rates

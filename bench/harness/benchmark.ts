@@ -1,5 +1,9 @@
-// What a benchmark is: the default export of a module in bench/benchmarks. A benchmark says what is measured, and the
-// harness owns order, statistics and output.
+// The types that describe a benchmark. Each module in bench/benchmarks declares what to measure in its default export,
+// and the harness takes care of ordering, statistics and output.
+//
+// A benchmark compares subjects, such as Holdfast and another library, over several rounds. In a `Rates` benchmark, a
+// round consists of turns, in which each subject runs for one short time slice. In a `Samples` benchmark, each subject
+// runs once per round and reports its own numbers.
 
 /** Registers a cleanup. Cleanups run in reverse order, also after a failure. */
 export type Defer = (cleanup: () => unknown) => void
@@ -7,12 +11,12 @@ export type Defer = (cleanup: () => unknown) => void
 /** The direction in which a figure improves. */
 export type Better = 'higher' | 'lower'
 
-/** One row of a table. */
+/** An implementation being measured, which gets one row in the table. */
 export interface Subject {
   readonly name: string
   /** A library from bench/peers. It runs with `--peers` only. */
   readonly isPeer?: boolean
-  /** Holdfast's row. The table marks the winner between this subject and that row. */
+  /** The name of the Holdfast row to compare this subject with. The table marks the winner of the two. */
   readonly against?: string
 }
 
@@ -21,7 +25,7 @@ export const HOLDFAST = 'Holdfast'
 export const PEER = { isPeer: true, against: HOLDFAST } as const
 
 interface Common {
-  /** One line: what is measured. */
+  /** A one-line description of what is measured. */
   readonly title: string
   /** For how long each subject is measured in one round. */
   readonly seconds: number
@@ -29,7 +33,7 @@ interface Common {
   readonly rounds?: number
 }
 
-/** One operation. `worker` is below the number in flight, and `n` counts that worker's calls. */
+/** One operation. `worker` is the index of the concurrent caller, and `n` counts that worker's calls. */
 export type Call = (worker: number, n: number) => unknown
 
 export interface RateSubject extends Subject {
@@ -41,9 +45,9 @@ export interface RateSubject extends Subject {
 export interface RateColumn {
   readonly title: string
   readonly inFlight: number
-  /** Calls between two readings of the clock, for calls that cost about as much as a reading. Default 1. */
+  /** How many calls to make between clock readings, for calls that cost about as much as a reading. Default 1. */
   readonly callsPerReading?: number
-  /** The calls are made by the requests to a web server, instead of by loops. Adds a column with the p99 latency. */
+  /** Makes each call from a web server's request handler instead of a loop, and adds a column for p99 latency. */
   readonly isServed?: boolean
 }
 
@@ -51,7 +55,7 @@ export const ONE: RateColumn = { title: '1 in flight', inFlight: 1 }
 export const MANY: RateColumn = { title: '64 in flight', inFlight: 64 }
 export const REQUESTS: RateColumn = { title: '64 connections', inFlight: 64, isServed: true }
 
-/** What one subject has achieved in its turn. */
+/** The result of one subject's time slice. */
 export interface Slice {
   /** Calls per second. */
   readonly rate: number
@@ -59,16 +63,16 @@ export interface Slice {
   readonly p99Ms?: number
 }
 
-/** Subjects that are open together, and take turns. */
+/** A group of subjects that stay open at the same time and take turns. */
 export interface Comparison {
   /** Gives the comparison its own table. */
   readonly title?: string
   readonly columns: readonly RateColumn[]
   readonly baseline: RateSubject
   readonly subjects: readonly RateSubject[]
-  /** One of the subjects. A second table gives the ms that each other row adds to a call of this subject. */
+  /** One of the subjects. A second table shows how many ms longer a call takes in each other row than in this one. */
   readonly addedTo?: RateSubject
-  /** Default 40. A median hides a cost that most slices lack, so a subject with rare pauses needs longer slices. */
+  /** Default 40. The median hides any cost that most slices miss, so a subject with rare pauses needs longer slices. */
   readonly sliceMs?: number
 }
 
@@ -79,26 +83,27 @@ export interface Rates extends Common {
   note?(): Promise<string>
 }
 
-/** The numbers of one sample, by the titles of their columns. */
+/** The values of one sample, keyed by column title. */
 export type Sample = Readonly<Record<string, number>>
 
 export interface SampledSubject extends Subject {
-  /** Gives the subjects with this title their own table. */
+  /** The title of a separate table, shared by all subjects that name it. */
   readonly table?: string
   run(seconds: number, defer: Defer): Promise<Sample>
 }
 
-/** A subject that counts what it does at rest. Such subjects start one at a time, and then rest together. */
+/** A subject that measures its idle cost. These subjects start one at a time, and are then measured concurrently. */
 export interface RestingSubject extends Omit<SampledSubject, 'run'> {
+  /** Starts the subject, and returns the function that measures it while idle. */
   start(defer: Defer): Promise<(seconds: number) => Promise<Sample>>
 }
 
-/** A benchmark that cannot be sliced. Each sample has the machine to itself. */
+/** A benchmark that cannot be split into time slices. Each sample has the machine to itself. */
 export interface Samples extends Common {
   readonly subjects: readonly (SampledSubject | RestingSubject)[]
   /** The direction of each column in which subjects are compared with Holdfast. */
   readonly better?: Readonly<Record<string, Better>>
-  /** Takes one sample without a warm-up, for long samples that mostly count. */
+  /** Takes one sample without a warm-up. Use it for long samples that mostly report counts rather than timings. */
   readonly isSingle?: boolean
 }
 
@@ -107,12 +112,12 @@ export type Benchmark = Rates | Samples
 /** The range of five independent rounds contains the true median in 15 of 16 cases. */
 export const ROUNDS_MIN = 5
 /**
- * The rounds of the README's figures. The full range widens with each round, so from this count on a range is the
- * middle half of the rounds. With 21 independent rounds, that contains the true median in 97 of 100 cases.
+ * The number of rounds for the README's figures. The full range widens with each round, so from this count on, the
+ * interquartile range is reported instead. With 21 independent rounds, it contains the true median in 97 of 100 cases.
  */
 export const ROUNDS_MANY = 21
 
-/** How one run is made. */
+/** The settings of one run, from the command line or the benchmark's defaults. */
 export interface Pace {
   readonly rounds: number
   readonly seconds: number

@@ -1,4 +1,4 @@
-// Which benchmarks there are: the modules in bench/benchmarks, by the names of their files.
+// Finds, loads and validates the benchmarks. Each module in bench/benchmarks is one benchmark, named after its file.
 import { readdir } from 'node:fs/promises'
 import type { Benchmark, Subject } from './benchmark.js'
 
@@ -15,25 +15,25 @@ export async function load(name: string): Promise<Benchmark> {
   return benchmark
 }
 
-/** Throws for mistakes that would spoil the table. */
+/** Throws if two subjects share a name or `against` names an unknown subject, which would corrupt the table. */
 export function check(name: string, benchmark: Benchmark): void {
   const groups: (readonly Subject[])[] =
     'comparisons' in benchmark
       ? benchmark.comparisons.map(({ baseline, subjects }) => [baseline, ...subjects])
       : [benchmark.subjects]
   for (const subjects of groups) {
-    const known = new Set(subjects.map((subject) => subject.name))
-    if (known.size !== subjects.length) throw new Error(`${name} has two subjects of one name`)
+    const subjectNames = new Set(subjects.map((subject) => subject.name))
+    if (subjectNames.size !== subjects.length) throw new Error(`${name} has two subjects of one name`)
     for (const { against } of subjects) {
-      if (against !== undefined && !known.has(against)) throw new Error(`${name} has no subject ${against}`)
+      if (against !== undefined && !subjectNames.has(against)) throw new Error(`${name} has no subject ${against}`)
     }
   }
 }
 
-/** One line for each benchmark. */
-export async function listing(): Promise<string> {
-  const all = await names()
-  const width = Math.max(...all.map(({ length }) => length))
-  const lines = all.map(async (name) => `  ${name.padEnd(width)}  ${(await load(name)).title}`)
+/** Lists the name and title of each benchmark. */
+export async function formatListing(): Promise<string> {
+  const benchNames = await names()
+  const width = Math.max(...benchNames.map(({ length }) => length))
+  const lines = benchNames.map(async (name) => `  ${name.padEnd(width)}  ${(await load(name)).title}`)
   return (await Promise.all(lines)).join('\n')
 }

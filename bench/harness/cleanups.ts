@@ -1,4 +1,4 @@
-// The cleanups of a subject.
+// Ensures that the servers, connections and files that a subject opens are closed again, even if it fails.
 import type { Defer } from './benchmark.js'
 
 /** Runs the work, then its cleanups in reverse order. Rejects with the first error. */
@@ -6,6 +6,7 @@ export async function withCleanups<Value>(work: (defer: Defer) => Promise<Value>
   const cleanups: (() => unknown)[] = []
   const [outcome] = await Promise.allSettled([work((cleanup) => void cleanups.push(cleanup))])
   const errors = outcome.status === 'rejected' ? [outcome.reason] : []
+
   for (const cleanup of cleanups.reverse()) {
     try {
       await cleanup()
@@ -13,6 +14,7 @@ export async function withCleanups<Value>(work: (defer: Defer) => Promise<Value>
       errors.push(error)
     }
   }
+
   if (outcome.status === 'rejected' || errors.length > 0) throw errors[0]
   return outcome.value
 }

@@ -1,31 +1,42 @@
-// Whether two runs of one benchmark agree.
+// Checks whether two runs of a benchmark agree within a tolerance, for `npm run bench -- compare`.
 
 import { digits } from './numbers.js'
 import { UsageError } from './options.js'
 import type { Figure, Result } from './result.js'
-import { markdown } from './table.js'
+import { markdownTable } from './table.js'
 
 const TOLERANCE_PERCENT = 5
 
-/** The baselines' own rates are left out, since they only say how fast the machine was. */
+/** Ignores the baselines' absolute rates, because they only show how fast the machine was. */
 export function compare(first: Result, second: Result): { text: string; agree: boolean } {
   if (first.bench !== second.bench) throw new UsageError(`two benchmarks: ${first.bench} and ${second.bench}`)
-  const nameOf = ({ table, row, column }: Figure) => [table, row, column].filter(Boolean).join(', ')
-  const mediansOf = ({ figures }: Result) =>
-    new Map(figures.filter(({ unit }) => unit !== '/s').map((figure) => [nameOf(figure), figure.median]))
-  const [before, after] = [mediansOf(first), mediansOf(second)]
+
+  const figureName = ({ table, row, column }: Figure) => [table, row, column].filter(Boolean).join(', ')
+  const mediansByName = ({ figures }: Result) =>
+    new Map(figures.filter(({ unit }) => unit !== '/s').map((figure) => [figureName(figure), figure.median]))
+  const [firstMedians, secondMedians] = [mediansByName(first), mediansByName(second)]
+
   let agreeing = 0
-  const lines = [...new Set([...before.keys(), ...after.keys()])].map((name) => {
-    const [a, b] = [before.get(name), after.get(name)]
-    if (a === undefined || b === undefined) return [name, '', '', '**in one run only**']
-    const percent = a === b ? 0 : (100 * Math.abs(a - b)) / Math.min(a, b)
+  const lines = [...new Set([...firstMedians.keys(), ...secondMedians.keys()])].map((name) => {
+    const [firstMedian, secondMedian] = [firstMedians.get(name), secondMedians.get(name)]
+    if (firstMedian === undefined || secondMedian === undefined) return [name, '', '', '**in one run only**']
+    const percent =
+      firstMedian === secondMedian
+        ? 0
+        : (100 * Math.abs(firstMedian - secondMedian)) / Math.min(firstMedian, secondMedian)
     if (percent <= TOLERANCE_PERCENT) agreeing++
     const difference = `${percent.toFixed(1)} %`
-    return [name, digits(a), digits(b), percent <= TOLERANCE_PERCENT ? difference : `**${difference}**`]
+    return [
+      name,
+      digits(firstMedian),
+      digits(secondMedian),
+      percent <= TOLERANCE_PERCENT ? difference : `**${difference}**`,
+    ]
   })
+
   const summary = `${agreeing} of ${lines.length} figures agree within ${TOLERANCE_PERCENT} %.`
   return {
-    text: `${markdown(['', 'first', 'second', 'difference'], lines)}\n\n${summary}`,
+    text: `${markdownTable(['', 'first', 'second', 'difference'], lines)}\n\n${summary}`,
     agree: agreeing === lines.length,
   }
 }

@@ -1,4 +1,5 @@
-// The garbage collector on demand, without a flag on the command line.
+// Forces garbage collection without `--expose-gc` on the command line. The flag only affects contexts that are created
+// after it is set, so `gc` comes from a new one.
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 

@@ -1,4 +1,4 @@
-// Where the numbers come from. No host name and no path: a result file may be published.
+// Describes the machine that produced a result. Host names and paths are left out, because results may be published.
 import { cpus, release, totalmem, type } from 'node:os'
 
 export interface Machine {
@@ -11,10 +11,10 @@ export interface Machine {
 }
 
 export function machine(): Machine {
-  const all = cpus()
+  const cores = cpus()
   return {
-    cpu: all[0]?.model.trim() ?? 'unknown',
-    cores: all.length,
+    cpu: cores[0]?.model.trim() ?? 'unknown',
+    cores: cores.length,
     memory: totalmem(),
     os: `${type()} ${release()}`,
     node: process.version,

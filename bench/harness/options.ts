@@ -1,4 +1,4 @@
-// The command line of the harness: what may be asked, and what is refused before anything runs.
+// Parses the command line of `npm run bench`, and rejects invalid options before anything runs.
 import { parseArgs } from 'node:util'
 import { ROUNDS_MIN } from './benchmark.js'
 
@@ -9,14 +9,14 @@ export interface Options {
   readonly files: readonly string[]
   /** Whether the result goes into bench/results and the docs. */
   readonly write: boolean
-  /** Whether other people's libraries run as well. */
+  /** Whether the other libraries in bench/peers run as well. */
   readonly peers: boolean
   readonly json: string | undefined
   readonly rounds: number | undefined
   readonly seconds: number | undefined
 }
 
-/** A command line that cannot be run as it stands. */
+/** Thrown for an invalid command line. */
 export class UsageError extends Error {}
 
 export const USAGE = `npm run bench -- NAME|all|headlines [--peers] [--write] [--json FILE] [--rounds N] [--seconds S]
@@ -33,19 +33,23 @@ export function readOptions(args: readonly string[]): Options {
   const { values, positionals } = parse(args)
   const [name, ...files] = positionals
   const { peers = false, write = false, json } = values
+
   if (name === 'compare' && files.length !== 2) throw new UsageError('compare takes two files')
   if (name !== 'compare' && files.length > 0) throw new UsageError(`one benchmark at a time: ${positionals.join(', ')}`)
   if ((name === 'all' || name === 'headlines') && json !== undefined) {
     throw new UsageError(`--json takes the result of one benchmark, not of ${name}`)
   }
-  const rounds = number('--rounds', values.rounds)
+
+  const rounds = parseNumber('--rounds', values.rounds)
   if (rounds !== undefined && (!Number.isInteger(rounds) || rounds < ROUNDS_MIN)) {
     throw new UsageError(`--rounds ${values.rounds}: must be a whole number, ${ROUNDS_MIN} or more`)
   }
-  const seconds = number('--seconds', values.seconds)
+
+  const seconds = parseNumber('--seconds', values.seconds)
   if (seconds !== undefined && !(seconds > 0 && seconds < Number.POSITIVE_INFINITY)) {
     throw new UsageError(`--seconds ${values.seconds}: must be a number above 0`)
   }
+
   if (write && (!peers || rounds !== undefined || seconds !== undefined)) {
     throw new UsageError('--write needs --peers and the default lengths, as the docs describe them')
   }
@@ -66,7 +70,7 @@ function parse(args: readonly string[]) {
   }
 }
 
-function number(option: string, text: string | undefined): number | undefined {
+function parseNumber(option: string, text: string | undefined): number | undefined {
   if (text === undefined) return undefined
   const value = text.trim() === '' ? Number.NaN : Number(text)
   if (Number.isNaN(value)) throw new UsageError(`${option} ${text}: must be a number`)

@@ -1,7 +1,7 @@
-// The order of runs. Subjects are interleaved, so that a change in the machine's load meets all of them alike, and the order
-// is turned round every second round, so that none always runs in the wake of the same other.
+// Decides the order in which subjects run. They are interleaved so that a change in the machine's load affects them
+// equally, and every second round is reversed so that a subject does not always follow the same neighbour.
 
-/** The subjects of a round, counted from 0, in the order in which they run. */
+/** Returns the subjects in running order. Rounds are counted from 0. */
 export function orderOf<Subject>(subjects: readonly Subject[], round: number): Subject[] {
   return round % 2 === 0 ? [...subjects] : [...subjects].reverse()
 }

@@ -28,8 +28,8 @@ export interface Result extends Measured {
   readonly machine: Machine
 }
 
-/** The fields that compare a figure with the row `against`. Empty unless both are known. */
-export const compared = (
+/** Returns the fields that compare a figure with the row `against`, or none if either argument is undefined. */
+export const comparisonFields = (
   against: string | undefined,
   better: Better | undefined,
 ): Pick<Figure, 'against' | 'better'> => (against === undefined || better === undefined ? {} : { against, better })

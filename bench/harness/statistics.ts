@@ -1,14 +1,14 @@
-// Medians with their range, percentiles, and fairness.
+// The statistics behind the tables: medians with their ranges, percentiles, and fairness.
 import { ROUNDS_MANY } from './benchmark.js'
 
-/** The middle of some numbers, and the ends of their range. */
+/** The median of a list of numbers, and the ends of their range. */
 export interface Spread {
   readonly median: number
   readonly min: number
   readonly max: number
 }
 
-/** The spread of at least one number. */
+/** Throws if `values` is empty. */
 export function spread(values: readonly number[]): Spread {
   const sorted = [...values].sort((a, b) => a - b)
   const [min, max] = [sorted[0], sorted[sorted.length - 1]]
@@ -20,9 +20,9 @@ export function spread(values: readonly number[]): Spread {
 }
 
 /**
- * The median of all turns, and the range of the medians of the rounds. Neighbouring turns share the state of the
- * machine, so an interval that took them as independent would be too narrow. Of many rounds, the range covers
- * only the middle half.
+ * Returns the median of all turns, and the range of the rounds' medians. Neighbouring turns share the state of the
+ * machine, so treating them as independent would give too narrow a range. With `ROUNDS_MANY` rounds or more, the range
+ * covers only the middle half.
  */
 export function spreadOfRounds(rounds: readonly (readonly number[])[]): Spread {
   const medians = rounds.map((turns) => spread(turns).median).sort((a, b) => a - b)
@@ -31,7 +31,7 @@ export function spreadOfRounds(rounds: readonly (readonly number[])[]): Spread {
   return { median: spread(rounds.flat()).median, min, max }
 }
 
-/** The value that `share` of the numbers do not exceed (nearest rank); 0 of an empty list. */
+/** Returns the nearest-rank percentile for a `share` between 0 and 1, or 0 for an empty list. */
 export function percentile(values: readonly number[], share: number): number {
   const sorted = [...values].sort((a, b) => a - b)
   return sorted[Math.max(0, Math.ceil(share * sorted.length) - 1)] ?? 0

@@ -1,5 +1,6 @@
-// The one rule that marks a winner, in every table: its whole range is better than its opponent's.
-import { printed } from './numbers.js'
+// Decides which figures are marked as winners, in every table. A figure beats another only if its whole range is
+// better.
+import { formatSpread } from './numbers.js'
 import type { Figure, Measured } from './result.js'
 
 /** An alternative wins if it beats Holdfast, and Holdfast wins if it beats every alternative. */
@@ -9,17 +10,19 @@ export function isWinner(figure: Figure, { figures, rounds }: Measured): boolean
   return opponents.length > 0 && opponents.every((opponent) => beats(figure, opponent))
 }
 
-/** Holdfast's figure for an alternative, and the alternatives for Holdfast's figure. */
+/** An alternative's only opponent is Holdfast, and Holdfast's opponents are all the alternatives. */
 export const opponentsOf = ({ table, column, row, against }: Figure, figures: readonly Figure[]): Figure[] =>
-  figures.filter((at) => at.table === table && at.column === column && (at.row === against || at.against === row))
+  figures.filter(
+    (other) => other.table === table && other.column === column && (other.row === against || other.against === row),
+  )
 
 export function beats(figure: Figure, opponent: Figure): boolean {
-  const [own, other] = [rangeOf(figure), rangeOf(opponent)]
+  const [own, other] = [roundedRange(figure), roundedRange(opponent)]
   return (figure.better ?? opponent.better) === 'higher' ? own.min > other.max : own.max < other.min
 }
 
-/** Rounded as in the table, so that a mark never stands beside ranges that touch. */
-function rangeOf(figure: Figure): Pick<Figure, 'min' | 'max'> {
-  const { min, max } = printed(figure)
+/** Rounds as the table does, so that a winner is never marked when the printed ranges touch. */
+function roundedRange(figure: Figure): Pick<Figure, 'min' | 'max'> {
+  const { min, max } = formatSpread(figure)
   return { min: Number(min.replaceAll(',', '')), max: Number(max.replaceAll(',', '')) }
 }

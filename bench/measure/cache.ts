@@ -1,4 +1,5 @@
-// What the benchmarks of cache hits share: the value, the baseline on plain Redis, and the comparison of all libraries.
+// Builds the comparison that the cache hit benchmarks share: each library reads the same kind of value from a warm
+// cache, against a baseline such as plain Redis commands.
 import { realSleep } from '../../test/servers/waiting.js'
 import { holdfast } from '../cache-races/holdfast.js'
 import { type CacheLibrary, type OpenCache, type Setup, TTL_MS } from '../cache-races/library.js'
@@ -11,7 +12,7 @@ const SETTLE_MS = 50
 const KEYS = Array.from({ length: 100 }, (_, i) => `key${i}`)
 
 /** A row whose JSON has about 1 kB. */
-const rowOf = (id: string) => ({
+const createRow = (id: string) => ({
   id,
   name: 'Ada Lovelace',
   email: 'ada@example.com',
@@ -39,34 +40,37 @@ export const plainRedis: CacheLibrary = {
   },
 }
 
-export interface Hits extends Pick<Setup, 'level'> {
+export interface HitOptions extends Pick<Setup, 'level'> {
   readonly columns: readonly RateColumn[]
   readonly baseline: CacheLibrary
   readonly connect: Connect
-  /** Further rows of Holdfast. */
+  /** Additional rows for other configurations of Holdfast. */
   readonly variants?: readonly CacheLibrary[]
   callOf(cache: OpenCache, keys: string[]): Call
 }
 
 /** Workers in flight read different keys, so that no library can answer two of them with one read. */
-export const getOne: Hits['callOf'] = (cache, keys) => (worker) => cache.get(keys[worker] as string)
+export const getOne: HitOptions['callOf'] = (cache, keys) => (worker) => cache.get(keys[worker] as string)
 
-let opened = 0
+let openedSubjects = 0
 
-export function hits({ columns, baseline, connect, level, variants = [], callOf }: Hits): Comparison {
-  const openerOf =
+export function compareHits({ columns, baseline, connect, level, variants = [], callOf }: HitOptions): Comparison {
+  const createOpener =
     (library: CacheLibrary): RateSubject['open'] =>
     async (defer) => {
-      // Some libraries store a key as it is, so each subject has its own.
-      const keys = KEYS.map((key) => `${opened}-${key}`)
-      opened++
+      // Some libraries do not prefix their keys, so each subject gets a separate set.
+      const keys = KEYS.map((key) => `${openedSubjects}-${key}`)
+      openedSubjects++
+
       let loads = 0
       const load = async (key: string) => {
         loads++
-        return rowOf(key)
+        return createRow(key)
       }
       const cache = await library.open({ redis: await connect(defer), level, load })
       defer(() => cache.close?.())
+
+      // Fill the cache. Any later load means that the subject was measured on misses, so the cleanup throws.
       await Promise.all(keys.map((key) => cache.get(key)))
       await realSleep(SETTLE_MS)
       loads = 0
@@ -77,11 +81,11 @@ export function hits({ columns, baseline, connect, level, variants = [], callOf 
     }
   return {
     columns,
-    baseline: { name: baseline.name, open: openerOf(baseline) },
+    baseline: { name: baseline.name, open: createOpener(baseline) },
     subjects: [
-      { name: HOLDFAST, open: openerOf(holdfast) },
-      ...variants.map((variant) => ({ name: variant.name, open: openerOf(variant) })),
-      ...cachePeers.map((peer) => ({ name: peer.name, ...PEER, open: openerOf(peer) })),
+      { name: HOLDFAST, open: createOpener(holdfast) },
+      ...variants.map((variant) => ({ name: variant.name, open: createOpener(variant) })),
+      ...cachePeers.map((peer) => ({ name: peer.name, ...PEER, open: createOpener(peer) })),
     ],
   }
 }

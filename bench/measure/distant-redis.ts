@@ -1,8 +1,9 @@
-// The benchmark's Redis behind a proxy that adds 1 ms to each round trip. The proxy has its own process.
+// Simulates a distant Redis by putting the local one behind a proxy that adds 1 ms to each round trip. The proxy runs
+// in a separate process.
 import { bundleProgram } from '../../test/bundle-program.js'
 import { RemoteProcess } from '../../test/cache/remote.js'
 import { withCleanups } from '../harness/cleanups.js'
-import { ratio } from '../harness/numbers.js'
+import { formatRatio } from '../harness/numbers.js'
 import { spread } from '../harness/statistics.js'
 import type { DelayingProxy } from '../workers/delaying-proxy.js'
 import { type Connect, localRedis, redisAt, redisPort } from './redis.js'
@@ -26,17 +27,17 @@ export const distantRedis: Connect = async (defer, options) => {
 }
 
 export async function roundTripNote(): Promise<string> {
-  return `A \`PING\` takes ${ratio(await pingMs(distantRedis))} ms, and ${ratio(await pingMs(localRedis))} ms without the proxy.`
+  return `A \`PING\` takes ${formatRatio(await medianPingMs(distantRedis))} ms, and ${formatRatio(await medianPingMs(localRedis))} ms without the proxy.`
 }
 
-const pingMs = (connect: Connect) =>
+const medianPingMs = (connect: Connect) =>
   withCleanups(async (defer) => {
     const client = await connect(defer)
     const timesMs: number[] = []
     while (timesMs.length < PINGS) {
-      const startMs = performance.now()
+      const startedAtMs = performance.now()
       await client.ping()
-      timesMs.push(performance.now() - startMs)
+      timesMs.push(performance.now() - startedAtMs)
     }
     return spread(timesMs).median
   })

@@ -1,4 +1,5 @@
-// Subjects that measure in round trips: clients on a real server, reached through a proxy that adds delay.
+// Measures the gap between one holder of a key and the next, in round trips. The clients reach a real server through a
+// proxy that adds latency, and the gap is divided by the time of one read through that proxy.
 import { createLeases, type Lease, type LeaseClient, type LeaseStore } from 'holdfast'
 import { etcdStore } from 'holdfast/etcd'
 import { postgresStore } from 'holdfast/postgres'
@@ -16,7 +17,7 @@ import { spread } from '../harness/statistics.js'
 const ADDED_MS = 10
 const SERVERS = { Redis: RedisServer, Postgres: PostgresServer, etcd: EtcdServer }
 type Engine = keyof typeof SERVERS
-const started: Partial<Record<Engine, { port: number }>> = {}
+const startedServers: Partial<Record<Engine, { port: number }>> = {}
 
 function connect(engine: Engine, port: number): [store: LeaseStore, disconnect?: () => unknown] {
   if (engine === 'etcd') return [etcdStore({ endpoints: [`http://127.0.0.1:${port}`] })]
@@ -28,51 +29,53 @@ function connect(engine: Engine, port: number): [store: LeaseStore, disconnect?:
   return [postgresStore(pool), () => pool.end()]
 }
 
-/** `measure` gets a function that opens clients. It returns the gaps between two holders. */
+/** `measure` receives a function that opens a client, and returns the gaps between consecutive holders in ms. */
 export function gapSubject(
   engine: Engine,
-  measure: (open: () => LeaseClient, seconds: number) => Promise<number[]>,
+  measure: (openClient: () => LeaseClient, seconds: number) => Promise<number[]>,
 ): SampledSubject {
   return {
     name: engine,
     async run(seconds, defer) {
-      started[engine] ??= await SERVERS[engine].start()
-      const proxy = await tcpProxy({ port: started[engine].port })
+      startedServers[engine] ??= await SERVERS[engine].start()
+      const proxy = await tcpProxy({ port: startedServers[engine].port })
       defer(() => proxy.close())
-      proxy.slow(ADDED_MS / 2)
+      proxy.slow(ADDED_MS / 2) // The delay applies in each direction.
+
       const closers: (() => Promise<void>)[] = []
       defer(() => Promise.all(closers.map((close) => close())))
-      const open = () => {
+      const openClient = () => {
         const [store, disconnect] = connect(engine, proxy.port)
         const leases = createLeases({ store })
         closers.push(() => leases.close().finally(disconnect))
         return leases
       }
-      const gapsMs = await measure(open, seconds)
-      return { 'gap, round trips': spread(gapsMs).median / (await measureRoundTrip(open())) }
+
+      const gapsMs = await measure(openClient, seconds)
+      return { 'gap, round trips': spread(gapsMs).median / (await measureRoundTrip(openClient())) }
     },
   }
 }
 
-/** The time of one read on an idle connection. */
+/** Returns the median time of a read on an idle connection. */
 async function measureRoundTrip(leases: LeaseClient): Promise<number> {
   const timesMs: number[] = []
   for (let i = 0; i < 9; i++) {
     await realSleep(5)
-    const startMs = performance.now()
+    const startedAtMs = performance.now()
     await leases.inspect('unused')
-    timesMs.push(performance.now() - startMs)
+    timesMs.push(performance.now() - startedAtMs)
   }
   return spread(timesMs).median
 }
 
-/** Work that lasts until it is stopped, and records for how long its key had no holder before. */
+/** Returns work that runs until it is aborted, and records how long ago the previous holder's work ended. */
 export function recordGaps(gapsMs: number[]): (lease: Lease) => Promise<void> {
-  const endedMs = new Map<string, number>()
+  const endedAtMsByKey = new Map<string, number>()
   return async ({ key, signal }) => {
-    const sinceMs = endedMs.get(key)
-    if (sinceMs !== undefined) gapsMs.push(performance.now() - sinceMs)
+    const previousEndedAtMs = endedAtMsByKey.get(key)
+    if (previousEndedAtMs !== undefined) gapsMs.push(performance.now() - previousEndedAtMs)
     await new Promise((resolve) => signal.addEventListener('abort', resolve))
-    endedMs.set(key, performance.now())
+    endedAtMsByKey.set(key, performance.now())
   }
 }

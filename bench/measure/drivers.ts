@@ -1,5 +1,5 @@
-// The installed SQLite drivers: @photostructure/sqlite is a development dependency, better-sqlite3 is installed in
-// test/clients, and node:sqlite comes with newer versions of Node.
+// Finds the SQLite drivers that can be benchmarked here. @photostructure/sqlite is a development dependency,
+// better-sqlite3 is installed in test/clients, and node:sqlite comes with newer versions of Node.
 import { createRequire } from 'node:module'
 import type { SqliteDatabase, SqliteDatabaseClass } from 'holdfast/sqlite'
 import type { Defer } from '../harness/benchmark.js'
@@ -11,18 +11,18 @@ export interface Driver {
 }
 
 const require = createRequire(import.meta.url)
-const COMPILED = '../../test/clients/node_modules/better-sqlite3'
+const BETTER_SQLITE3_PATH = '../../test/clients/node_modules/better-sqlite3'
 
-const ways: Record<string, () => SqliteDatabaseClass> = {
+const driverLoaders: Record<string, () => SqliteDatabaseClass> = {
   '@photostructure/sqlite': () => require('@photostructure/sqlite').DatabaseSync,
-  'better-sqlite3': () => require(COMPILED),
+  'better-sqlite3': () => require(BETTER_SQLITE3_PATH),
   'node:sqlite': () => require('node:sqlite').DatabaseSync,
 }
 
-/** A driver by its name; undefined where it is not installed, or was compiled for another Node. */
-function driver(name: string): Driver | undefined {
+/** Returns undefined if the driver is not installed, or was compiled for another version of Node. */
+function loadDriver(name: string): Driver | undefined {
   try {
-    const Database = ways[name]?.()
+    const Database = driverLoaders[name]?.()
     if (Database === undefined) return undefined
     new Database(':memory:').close()
     return { name, Database }
@@ -31,16 +31,16 @@ function driver(name: string): Driver | undefined {
   }
 }
 
-/** All drivers that are there. */
-export const drivers = (): Driver[] => Object.keys(ways).flatMap((name) => driver(name) ?? [])
+/** Returns the drivers that load successfully. */
+export const installedDrivers = (): Driver[] => Object.keys(driverLoaders).flatMap((name) => loadDriver(name) ?? [])
 
-/** A database in a new file, with `synchronous = NORMAL`. */
-export function plainSqlite(Database: SqliteDatabaseClass, defer: Defer): SqliteDatabase {
+/** Opens a database in a new file, with `synchronous = NORMAL`. */
+export function openPlainSqlite(Database: SqliteDatabaseClass, defer: Defer): SqliteDatabase {
   const db = new Database(scratchFile(defer))
   defer(() => db.close())
   db.exec('PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL')
   return db
 }
 
-/** Each slice must contain checkpoints of the write-ahead log, which come about ten times a second. */
+/** Long enough for each slice to include WAL checkpoints, which happen about ten times a second. */
 export const SQLITE_SLICE_MS = 300

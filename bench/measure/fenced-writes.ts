@@ -1,4 +1,5 @@
-// The ways to write one row with each client: through a fence, with a check by hand, and without any check.
+// The writes that the fence benchmarks compare. For each driver, the same row is written through a fence, with a
+// hand-written token check, and without any check.
 import type { Grant } from 'holdfast'
 import { mongodbFence } from 'holdfast/mongodb'
 import { mysqlFence } from 'holdfast/mysql'
@@ -15,16 +16,16 @@ export const UNFENCED = 'unfenced'
 const UPDATE = 'update counter set n = n + 1 where id = 1'
 const POSTGRES_UPSERT =
   'insert into by_hand values ($1, $2) on conflict (name) do update set token = greatest(by_hand.token, $2) returning token'
-const TABLES = [
+const SETUP_STATEMENTS = [
   'create table if not exists by_hand (name varchar(100) primary key, token bigint)',
   'create table if not exists counter (id int primary key, n bigint)',
   'delete from counter',
   'insert into counter values (1, 0)',
 ]
 
-/** The ways to make one fenced write, by the names of their rows. */
-export type Writes<Way extends string> = Record<
-  Way | typeof BY_HAND | typeof UNFENCED,
+/** The methods of making one write, keyed by the name of their row in the table. */
+export type Writes<Method extends string> = Record<
+  Method | typeof BY_HAND | typeof UNFENCED,
   (grant: Grant) => Promise<unknown>
 >
 
@@ -46,20 +47,20 @@ async function inTransaction(tx: SqlConnection, check: () => Promise<unknown>): 
 
 const noCheck = async (): Promise<void> => {}
 
-function verify(admitted: unknown, { token }: Grant): void {
-  if (Number(admitted) !== token) throw new Error('not admitted')
+function assertAdmitted(storedToken: unknown, { token }: Grant): void {
+  if (Number(storedToken) !== token) throw new Error('not admitted')
 }
 
 export async function withPg(pool: pg.Pool): Promise<Writes<'admit' | 'transaction'>> {
   const fence = postgresFence()
-  for (const sql of TABLES) await pool.query(sql)
+  for (const sql of SETUP_STATEMENTS) await pool.query(sql)
   await fence.install(pool)
   return {
     async [BY_HAND](grant) {
       const tx = await pool.connect()
       await inTransaction(tx, async () => {
         const { rows } = await tx.query(POSTGRES_UPSERT, [grant.key, grant.token])
-        verify(rows[0].token, grant)
+        assertAdmitted(rows[0].token, grant)
       })
     },
     [UNFENCED]: () => pool.connect().then((tx) => inTransaction(tx, noCheck)),
@@ -70,16 +71,16 @@ export async function withPg(pool: pg.Pool): Promise<Writes<'admit' | 'transacti
 
 export async function withPostgresJs(sql: Sql): Promise<Writes<'admit' | 'transaction'>> {
   const fence = postgresFence()
-  for (const text of TABLES) await sql.unsafe(text)
+  for (const text of SETUP_STATEMENTS) await sql.unsafe(text)
   await fence.install(sql)
   const afterCheck = (check: (tx: TransactionSql) => Promise<unknown>) =>
     sql.begin((tx) => check(tx).then(() => tx.unsafe(UPDATE)))
   return {
     [BY_HAND]: (grant) =>
       afterCheck(async (tx) => {
-        // Prepared, as a tagged template is.
+        // Prepare the statement, as postgres.js does for a tagged template.
         const [row] = await tx.unsafe(POSTGRES_UPSERT, [grant.key, grant.token], { prepare: true })
-        verify(row?.token, grant)
+        assertAdmitted(row?.token, grant)
       }),
     [UNFENCED]: () => afterCheck(noCheck),
     admit: (grant) => afterCheck((tx) => fence.admit(tx, grant)),
@@ -89,7 +90,7 @@ export async function withPostgresJs(sql: Sql): Promise<Writes<'admit' | 'transa
 
 export async function withMysql2(pool: Pool): Promise<Writes<'admit' | 'transaction'>> {
   const fence = mysqlFence()
-  for (const sql of TABLES) await pool.query(sql)
+  for (const sql of SETUP_STATEMENTS) await pool.query(sql)
   await fence.install(pool)
   const upsert =
     'INSERT INTO by_hand VALUES (?, ?) ON DUPLICATE KEY UPDATE token = GREATEST(token, VALUES(token)) RETURNING token'
@@ -98,7 +99,7 @@ export async function withMysql2(pool: Pool): Promise<Writes<'admit' | 'transact
       const tx = await pool.getConnection()
       await inTransaction(tx, async () => {
         const [[row]] = await tx.query<RowDataPacket[]>(upsert, [grant.key, grant.token])
-        verify(row?.token, grant)
+        assertAdmitted(row?.token, grant)
       })
     },
     [UNFENCED]: () => pool.getConnection().then((tx) => inTransaction(tx, noCheck)),
@@ -118,10 +119,10 @@ export async function withMongodb(db: Db): Promise<Writes<'admit' | 'transaction
   return {
     [BY_HAND]: (grant) =>
       inSession(async (session) => {
-        // A transaction conflicts with the next holder's only if it changes the document.
-        const raise = { $max: { token: grant.token }, $inc: { checks: 1 } }
+        // Increment `checks`, because a transaction only conflicts with the next holder's if it changes the document.
+        const raiseToken = { $max: { token: grant.token }, $inc: { checks: 1 } }
         const options = { session, upsert: true, returnDocument: 'after' } as const
-        verify((await tokens.findOneAndUpdate({ _id: grant.key }, raise, options))?.token, grant)
+        assertAdmitted((await tokens.findOneAndUpdate({ _id: grant.key }, raiseToken, options))?.token, grant)
       }),
     [UNFENCED]: () => inSession(noCheck),
     admit: (grant) => inSession((session) => fence.admit(session, grant)),
@@ -138,21 +139,22 @@ redis.call('MSET', KEYS[1], ARGV[1], KEYS[2], ARGV[2])
 return ARGV[1]`
   const sha = String(await redis.script('LOAD', script))
   return {
-    [BY_HAND]: async (grant) => verify(await redis.evalsha(sha, 2, grant.key, 'state', grant.token, 'paid'), grant),
+    [BY_HAND]: async (grant) =>
+      assertAdmitted(await redis.evalsha(sha, 2, grant.key, 'state', grant.token, 'paid'), grant),
     [UNFENCED]: () => redis.set('state', 'paid'),
     set: (grant) => fence.set(grant, 'state', 'paid'),
   }
 }
 
-/** How far the key and the token of a call are from those of the previous call. */
-export const STEPS = {
+/** How much the key's number and the token increase from one call to the next. */
+export const GRANT_STEPS = {
   'new token': { key: 0, token: 1 },
   'repeated token': { key: 0, token: 0 },
   'new key': { key: 1, token: 1 },
 }
 
-/** Returns the grant of the n-th call. Each `name` has its own keys. */
-export function grants(name: string, step: { key: number; token: number }): (n: number) => Grant {
+/** Returns a function that builds the grant for the n-th call. Each `name` has separate keys. */
+export function grantSequence(name: string, step: { key: number; token: number }): (n: number) => Grant {
   // Most stores issue timestamps in µs, and the Redis fence rejects those from before its `install`.
   const firstToken = (Date.now() + 1) * 1_000
   return (n) => {

@@ -1,4 +1,5 @@
-// What the benchmarks of growth share: a new server of each kind, and the load that one client puts on it.
+// Supports the scaling benchmarks (`held` and `waiters`), which show how load grows with the number of keys. Each
+// sample gets a new database server, and measures the requests and CPU time that the clients cause.
 import { setTimeout } from 'node:timers/promises'
 import type { LeaseStore } from 'holdfast'
 import { etcdStore } from 'holdfast/etcd'
@@ -18,104 +19,112 @@ import { ownCpuMs, serverCpuMs } from './cpu.js'
 import { mongodbDb } from './mongodb.js'
 import { mysqlPool, startMysql } from './mysql.js'
 import { natsBucket } from './nats.js'
-import { DURABLE, postgresPool } from './postgres.js'
+import { DURABLE_SETTINGS, postgresPool } from './postgres.js'
 import { countCommands, redisAt } from './redis.js'
 
-export interface Site {
-  /** A store with connections of its own. */
+/** A running database server, with a counter of the requests that it receives. */
+export interface Backend {
+  /** Opens a store with separate connections. */
   open(): Promise<LeaseStore>
   /** How many requests all stores have sent so far. */
   requests(): Promise<number> | number
 }
 
-async function stopping<Server extends { stop(): Promise<void> }>(starting: Promise<Server>, defer: Defer) {
+async function stopOnCleanup<Server extends { stop(): Promise<void> }>(starting: Promise<Server>, defer: Defer) {
   const server = await starting
   defer(() => server.stop())
   return server
 }
 
-const SITES = {
+const BACKENDS = {
   async Redis(defer) {
-    const { port } = await stopping(RedisServer.start(), defer)
+    const { port } = await stopOnCleanup(RedisServer.start(), defer)
     return { open: async () => redisStore(redisAt(port, defer)), requests: countCommands(defer) }
   },
   async Postgres(defer) {
-    const server = await stopping(PostgresServer.start({ settings: DURABLE }), defer)
+    const server = await stopOnCleanup(PostgresServer.start({ settings: DURABLE_SETTINGS }), defer)
     let requests = 0
     const open = async () => {
       const pool = await postgresPool(defer, server)
-      // The server ends each answer with this message.
+      // The server ends each response with this message.
       return postgresStore(pool.on('connect', ({ connection }) => connection.on('readyForQuery', () => requests++)))
     }
     return { open, requests: () => requests }
   },
   async MariaDB(defer) {
-    const server = await stopping(startMysql(), defer)
+    const server = await stopOnCleanup(startMysql(), defer)
     const observer = await mysqlPool(defer, server)
     let readings = 0
     const requests = async () => {
       const [rows] = await observer.query<RowDataPacket[]>("SHOW GLOBAL STATUS LIKE 'Questions'")
+      // The server also counts the observer's own queries, so subtract them.
       return Number(rows[0]?.Value) - ++readings
     }
     return { open: async () => mysqlStore(await mysqlPool(defer, server)), requests }
   },
   async MongoDB(defer) {
-    const server = await stopping(MongodbServer.start(), defer)
+    const server = await stopOnCleanup(MongodbServer.start(), defer)
     const observer = (await mongodbDb(defer, server)).admin()
     let readings = 0
+    // The server also counts the observer's own requests, so subtract them.
     const requests = async () => Number((await observer.serverStatus()).network.numRequests) - ++readings
     return { open: async () => mongodbStore(await mongodbDb(defer, server)), requests }
   },
   async etcd(defer) {
-    const { url } = await stopping(EtcdServer.start([]), defer)
+    const { url } = await stopOnCleanup(EtcdServer.start([]), defer)
     let requests = 0
-    const counting: typeof fetch = (input, init) => {
+    const countingFetch: typeof fetch = (input, init) => {
       requests++
       return fetch(input, init)
     }
-    return { open: async () => etcdStore({ endpoints: [url], fetch: counting }), requests: () => requests }
+    return { open: async () => etcdStore({ endpoints: [url], fetch: countingFetch }), requests: () => requests }
   },
   async NATS(defer) {
-    const server = await stopping(NatsServer.start(), defer)
-    const opened: Awaited<ReturnType<typeof natsBucket>>[] = []
+    const server = await stopOnCleanup(NatsServer.start(), defer)
+    const clients: Awaited<ReturnType<typeof natsBucket>>[] = []
     const open = async () => {
-      const one = await natsBucket(defer, server)
-      opened.push(one)
-      return natsStore(one.bucket)
+      const client = await natsBucket(defer, server)
+      clients.push(client)
+      return natsStore(client.bucket)
     }
-    return { open, requests: () => opened.reduce((sent, { connection }) => sent + connection.stats().outMsgs, 0) }
+    return { open, requests: () => clients.reduce((sent, { connection }) => sent + connection.stats().outMsgs, 0) }
   },
-} satisfies Record<string, (defer: Defer) => Promise<Site>>
+} satisfies Record<string, (defer: Defer) => Promise<Backend>>
 
-type Measure = (site: Site, keys: string[], seconds: number, defer: Defer) => Promise<Sample>
+type Measure = (backend: Backend, keys: string[], seconds: number, defer: Defer) => Promise<Sample>
 
-/** Two subjects for each server: with the given number of keys, and with ten times as many. */
-export function growth(sizes: Record<keyof typeof SITES, number>, measure: Measure): SampledSubject[] {
-  return (Object.keys(sizes) as (keyof typeof SITES)[]).flatMap((engine) =>
-    [sizes[engine], 10 * sizes[engine]].map((length) => ({
+/** Creates two subjects for each database: one with the given number of keys, and one with ten times as many. */
+export function scalingSubjects(keyCounts: Record<keyof typeof BACKENDS, number>, measure: Measure): SampledSubject[] {
+  return (Object.keys(keyCounts) as (keyof typeof BACKENDS)[]).flatMap((engine) =>
+    [keyCounts[engine], 10 * keyCounts[engine]].map((length) => ({
       name: `${engine}, ${length.toLocaleString('en-US')}`,
       async run(seconds, defer) {
         const keys = Array.from({ length }, (_, i) => `shard-${i}`)
-        return measure(await SITES[engine](defer), keys, seconds, defer)
+        return measure(await BACKENDS[engine](defer), keys, seconds, defer)
       },
     })),
   )
 }
 
-/** The load on client and server while nothing but time passes. */
-export async function loadDuring(site: Site, seconds: number): Promise<Sample> {
-  const before = { requests: await site.requests(), serverMs: serverCpuMs(), ownMs: ownCpuMs(), ms: performance.now() }
+/** Measures the background load on the client and the server, while the benchmark itself makes no calls. */
+export async function measureIdleLoad(backend: Backend, seconds: number): Promise<Sample> {
+  const before = {
+    requests: await backend.requests(),
+    serverMs: serverCpuMs(),
+    ownMs: ownCpuMs(),
+    ms: performance.now(),
+  }
   await setTimeout(1_000 * seconds)
-  const [tookMs, ownMs] = [performance.now() - before.ms, ownCpuMs() - before.ownMs]
+  const [elapsedMs, ownMs] = [performance.now() - before.ms, ownCpuMs() - before.ownMs]
   return {
-    'requests/s': (1_000 * ((await site.requests()) - before.requests)) / tookMs,
-    'client CPU, %': (100 * ownMs) / tookMs,
-    'server CPU, %': (100 * (serverCpuMs() - before.serverMs)) / tookMs,
+    'requests/s': (1_000 * ((await backend.requests()) - before.requests)) / elapsedMs,
+    'client CPU, %': (100 * ownMs) / elapsedMs,
+    'server CPU, %': (100 * (serverCpuMs() - before.serverMs)) / elapsedMs,
   }
 }
 
-/** Maps in parts of 250: all at once would be a benchmark of something else. */
-export async function inParts<Item, Value>(items: readonly Item[], map: (item: Item) => Promise<Value>) {
+/** Maps 250 items at a time, because a burst of thousands of concurrent calls is not what is measured here. */
+export async function mapInBatches<Item, Value>(items: readonly Item[], map: (item: Item) => Promise<Value>) {
   const values: Value[] = []
   for (let i = 0; i < items.length; i += 250) values.push(...(await Promise.all(items.slice(i, i + 250).map(map))))
   return values

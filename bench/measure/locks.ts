@@ -1,38 +1,46 @@
-// What the benchmarks of free keys share: the keys, and Holdfast as a subject.
+// The parts that the benchmarks of uncontended locks share: the keys, and the subjects that call Holdfast.
 import { createLeases, type LeaseClient, type LeaseStore } from 'holdfast'
 import { type Call, type Defer, HOLDFAST, type RateSubject } from '../harness/benchmark.js'
 
 export const TTL_MS = 30_000
 
-/** Each worker of each subject cycles through 16 keys of its own. */
-export const keyOf = (subject: string, worker: number, n: number): string => `${subject}-${worker}-${n % 16}`
+/** Each worker of each subject cycles through its own 16 keys, so no lock is ever contended. */
+export const workerKey = (subject: string, worker: number, n: number): string => `${subject}-${worker}-${n % 16}`
 
 type OpenStore = (defer: Defer) => Promise<LeaseStore> | LeaseStore
 
-function subject(name: string, openStore: OpenStore, callOf: (leases: LeaseClient) => Call): RateSubject {
+function createSubject(name: string, openStore: OpenStore, createCall: (leases: LeaseClient) => Call): RateSubject {
   return {
     name,
     async open(defer) {
       const leases = createLeases({ store: await openStore(defer), ttlMs: TTL_MS })
       defer(() => leases.close())
-      return callOf(leases)
+      return createCall(leases)
     },
   }
 }
 
-export const acquiring = (openStore: OpenStore, name = HOLDFAST): RateSubject =>
-  subject(name, openStore, (leases) => async (worker, n) => (await leases.acquire(keyOf('own', worker, n))).release())
+export const acquireSubject = (openStore: OpenStore, name = HOLDFAST): RateSubject =>
+  createSubject(
+    name,
+    openStore,
+    (leases) => async (worker, n) => (await leases.acquire(workerKey('own', worker, n))).release(),
+  )
 
 const noWork = () => {}
 
-export const holding = (openStore: OpenStore): RateSubject =>
-  subject(`${HOLDFAST}, hold()`, openStore, (leases) => (worker, n) => leases.hold(keyOf('hold', worker, n), noWork))
+export const holdSubject = (openStore: OpenStore): RateSubject =>
+  createSubject(
+    `${HOLDFAST}, hold()`,
+    openStore,
+    (leases) => (worker, n) => leases.hold(workerKey('hold', worker, n), noWork),
+  )
 
-/** The `hold` of docs/getting-started.md. A lease creates its signal only when the work reads it. */
-export const holdingWithSignal = (openStore: OpenStore): RateSubject =>
-  subject(
+/** Calls `hold` as docs/getting-started.md does. The work reads `signal`, because a lease creates it lazily. */
+export const holdWithSignalSubject = (openStore: OpenStore): RateSubject =>
+  createSubject(
     `${HOLDFAST}, hold() with signal`,
     openStore,
     (leases) => (worker, n) =>
-      leases.hold(keyOf('signal', worker, n), { maxHoldMs: 600_000 }, ({ signal }) => signal.aborted),
+      leases.hold(workerKey('signal', worker, n), { maxHoldMs: 600_000 }, ({ signal }) => signal.aborted),
   )

@@ -1,15 +1,15 @@
-// The MongoDB server of a benchmark, a replica set of one member, and clients for it.
+// Starts a MongoDB replica set with one member for the benchmarks, and connects clients to it.
 import type { Db } from 'mongodb'
 import { MongodbServer } from '../../test/servers/mongodb.js'
 import type { Defer } from '../harness/benchmark.js'
 
-let shared: Promise<MongodbServer> | undefined
+let sharedServer: Promise<MongodbServer> | undefined
 
-/** A client with the driver's defaults. The default server is started once, and ends with this process. */
+/** Connects with the driver's defaults. The default server is started once, and exits with this process. */
 export async function mongodbDb(defer: Defer, server?: MongodbServer): Promise<Db> {
   if (server === undefined) {
-    shared ??= MongodbServer.start()
-    return mongodbDb(defer, await shared)
+    sharedServer ??= MongodbServer.start()
+    return mongodbDb(defer, await sharedServer)
   }
   const client = await server.client().connect()
   defer(() => client.close())

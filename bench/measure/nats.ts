@@ -1,4 +1,4 @@
-// A key-value bucket on a NATS server, with its own connection.
+// Opens a key-value bucket on a NATS server, through a new connection.
 import { type KV, Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import type { NatsServer } from '../../test/servers/nats.js'

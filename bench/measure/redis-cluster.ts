@@ -1,10 +1,11 @@
-// The Redis Cluster of a benchmark. The keys are spread over its three nodes, unless the prefix has a hash tag.
+// Runs the lock comparison on a Redis Cluster. The keys are spread over its three nodes, unless the prefix has a hash
+// tag.
 import { once } from 'node:events'
 import { redisStore } from 'holdfast/redis'
 import { Cluster, type Redis } from 'ioredis5'
 import { RedisCluster } from '../../test/servers/redis.js'
 import { type Comparison, HOLDFAST } from '../harness/benchmark.js'
-import { acquiring } from './locks.js'
+import { acquireSubject } from './locks.js'
 import type { Connect } from './redis.js'
 import { redisLocks } from './redis-locks.js'
 
@@ -21,7 +22,7 @@ export const redisCluster: Connect = async (defer, options) => {
 }
 
 export function clusterLocks(connect: Connect): Comparison {
-  const tagged = acquiring(
+  const tagged = acquireSubject(
     async (defer) => redisStore(await connect(defer), { prefix: '{holdfast}:' }),
     `${HOLDFAST}, hash tag`,
   )

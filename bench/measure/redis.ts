@@ -1,11 +1,11 @@
-// The Redis server of a benchmark, and clients for it.
+// Starts a Redis server for the benchmarks, connects clients to it, and measures their commands and its CPU time.
 import { Redis } from 'ioredis5'
 import { RedisServer } from '../../test/servers/redis.js'
 import type { Defer } from '../harness/benchmark.js'
 
 let server: Promise<RedisServer> | undefined
 
-/** The port of the server, which is started once and ends with this process. */
+/** Returns the port of the shared server, which is started once and exits with this process. */
 export async function redisPort(): Promise<number> {
   server ??= RedisServer.start()
   return (await server).port
@@ -15,7 +15,7 @@ interface ClientOptions {
   readonly enableAutoPipelining?: boolean
 }
 
-/** Opens a connection, which ends with the subject. */
+/** Opens a connection, which the subject's cleanup closes. */
 export type Connect = (defer: Defer, options?: ClientOptions) => Promise<Redis>
 
 export function redisAt(port: number, defer: Defer, options: ClientOptions = {}): Redis {
@@ -32,14 +32,17 @@ export const emptyRedis: Connect = async (defer) => {
   return client
 }
 
-/** The CPU time that the server has used so far, by its own count. */
+/** Returns the CPU time that the server has used so far, as reported by `INFO`. */
 export async function redisCpuMs(client: Redis): Promise<number> {
   const text = await client.info('cpu')
   const seconds = (field: string) => Number(new RegExp(`${field}:([\\d.]+)`).exec(text)?.[1])
   return 1_000 * (seconds('used_cpu_user') + seconds('used_cpu_sys'))
 }
 
-/** Counts the commands of all connections of this process from now on. The server's count includes those of scripts. */
+/**
+ * Counts the commands that all connections of this process send from now on. The server's own counter would also
+ * include the commands that scripts execute.
+ */
 export function countCommands(defer: Defer): () => number {
   const { sendCommand } = Redis.prototype
   let sent = 0

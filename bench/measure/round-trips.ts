@@ -1,4 +1,4 @@
-// Counts round trips on the wire. A round trip begins when a client sends again after a response.
+// A proxy that counts round trips on the wire. A new round trip begins when a client sends data after a response.
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer } from 'node:net'
 import { pipeline } from 'node:stream'
@@ -14,12 +14,13 @@ export interface CountingProxy {
 }
 
 export async function countingProxy(serverPort: number, defer: Defer): Promise<CountingProxy> {
-  const distant = await tcpProxy({ port: serverPort })
-  defer(() => distant.close())
-  distant.slow(DELAY_MS, 'toClient')
+  const delayingProxy = await tcpProxy({ port: serverPort })
+  defer(() => delayingProxy.close())
+  delayingProxy.slow(DELAY_MS, 'toClient')
+
   let roundTrips = 0
   const proxy = createServer({ noDelay: true }, (client) => {
-    const server = connect({ port: distant.port, host: distant.host, noDelay: true })
+    const server = connect({ port: delayingProxy.port, host: delayingProxy.host, noDelay: true })
     let awaitsResponse = false
     client.on('data', () => {
       if (!awaitsResponse) roundTrips++
@@ -30,8 +31,9 @@ export async function countingProxy(serverPort: number, defer: Defer): Promise<C
     })
     pipeline(client, server, client, () => {}) // The client reports a broken connection.
   })
-  await once(proxy.listen(0, distant.host), 'listening')
+  await once(proxy.listen(0, delayingProxy.host), 'listening')
   defer(() => proxy.close())
+
   return {
     port: (proxy.address() as AddressInfo).port,
     async roundTripsOf(call) {

@@ -1,7 +1,8 @@
-// How many commands a client sends. The server's own count has what scripts call among them.
+// Counts the commands that one Redis client sends. The server's own counter would also include the commands that
+// scripts execute.
 import type { Redis } from 'ioredis5'
 
-/** Counts from now on. Gives the way to read how many there were. */
+/** Starts counting, and returns a function that reads the count. */
 export function countSent(client: Redis): () => number {
   const send = client.sendCommand.bind(client)
   let sent = 0

@@ -1,4 +1,4 @@
-// The generated parts of a page. Each stands between `<!--bench:NAME-->` and `<!--/bench-->`.
+// Fills in the generated blocks of a docs page, each of which lies between `<!--bench:NAME-->` and `<!--/bench-->`.
 // `NAME:2` selects the second table of a benchmark, so that each table can follow its own explanation.
 import { groupBy } from '../../src/core/lists.js'
 import type { Result } from '../harness/result.js'
@@ -14,31 +14,32 @@ const NO_RESULT = 'Not measured.'
 export const blockNames = (text: string): string[] => [...text.matchAll(BLOCK)].map(([, , name = '']) => name)
 
 export function fillBlocks(text: string, results: readonly Result[], comparisonPage: string): string {
-  const fill = (name: string) => (name === 'comparison' ? comparison(comparisonPage) : block(name, results))
+  const fill = (name: string) => (name === 'comparison' ? comparison(comparisonPage) : renderBlock(name, results))
   return text.replace(BLOCK, (_, start, name, end) => `${start}\n${fill(name) ?? NO_RESULT}\n\n${end}`)
 }
 
-function block(name: string, results: readonly Result[]): string | undefined {
+function renderBlock(name: string, results: readonly Result[]): string | undefined {
   if (name === 'chart') return chart(results) && `![${CHART_TITLE}](${CHART_FILE})`
-  if (name === 'machine') return machines(results)
+  if (name === 'machine') return describeMachines(results)
   if (name === 'headlines') return headlines(results)
+
   const [bench, part] = name.split(':')
-  const result = results.find((at) => at.bench === bench)
+  const result = results.find((candidate) => candidate.bench === bench)
   const parts = result && pageTables(result)
   return part === undefined ? parts?.join('\n\n') : parts?.[Number(part) - 1]
 }
 
-/** The hardware and dates of most results, and of each exception. */
-function machines(results: readonly Result[]): string | undefined {
-  const groups = [...groupBy(results, hardwareOf)].sort(([, a], [, b]) => b.length - a.length)
-  const [most, ...others] = groups.map(([hardware, group]) => {
+/** Describes the hardware and dates of most results, followed by those of the benchmarks that ran elsewhere. */
+function describeMachines(results: readonly Result[]): string | undefined {
+  const groups = [...groupBy(results, describeHardware)].sort(([, a], [, b]) => b.length - a.length)
+  const [largestGroup, ...others] = groups.map(([hardware, group]) => {
     const days = group.map(({ when }) => when.slice(0, 10)).sort()
     const dates = days[0] === days.at(-1) ? `on ${days[0]}` : `from ${days[0]} to ${days.at(-1)}`
     return { benches: group.map(({ bench }) => `\`${bench}\``).join(' and '), place: `${dates}, with ${hardware}` }
   })
   const exceptions = others.map(({ benches, place }) => ` The benchmarks named ${benches} ran ${place}.`)
-  return most && `Measured ${most.place}.${exceptions.join('')}`
+  return largestGroup && `Measured ${largestGroup.place}.${exceptions.join('')}`
 }
 
-const hardwareOf = ({ machine: { cores, cpu, memory, os, node } }: Result): string =>
+const describeHardware = ({ machine: { cores, cpu, memory, os, node } }: Result): string =>
   `${cores} cores (${cpu}), ${Math.round(memory / 2 ** 30)} GiB, ${os} and Node ${node}`

@@ -1,4 +1,4 @@
-// Keeps results in bench/results, and writes the docs' figures from them.
+// Stores results in bench/results, and regenerates the figures in the docs from them.
 import { existsSync } from 'node:fs'
 import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -14,7 +14,7 @@ export const PAGE = 'docs/reference/benchmarks.md'
 
 export async function publish(result: Result, root = ROOT): Promise<void> {
   await mkdir(join(root, RESULTS), { recursive: true })
-  // One line for each figure.
+  // Round to four decimals, and start a new line at each figure that begins with `row`.
   const json = JSON.stringify(result, (_, value) => (typeof value === 'number' ? Number(value.toFixed(4)) : value))
   await writeFile(join(root, RESULTS, `${result.bench}.json`), `${json.replaceAll('{"row"', '\n{"row"')}\n`)
   await rewriteDocs(root)
@@ -24,11 +24,12 @@ export async function rewriteDocs(root = ROOT): Promise<void> {
   for (const [path, text] of await rendered(root)) await writeFile(join(root, path), text)
 }
 
-/** The text that the kept results give to each file, by its path from the root. */
+/** Renders each generated file from the stored results. The map's keys are paths relative to the root. */
 export async function rendered(root = ROOT): Promise<Map<string, string>> {
   const read = (...path: string[]) => readFile(join(root, ...path), 'utf8')
   const files = existsSync(join(root, RESULTS)) ? (await readdir(join(root, RESULTS))).sort() : []
   const results = await Promise.all(files.map(async (file) => JSON.parse(await read(RESULTS, file)) as Result))
+
   const texts = new Map<string, string>()
   const comparisonPage = await read(COMPARISON_PAGE)
   for (const path of [PAGE, 'README.md']) texts.set(path, fillBlocks(await read(path), results, comparisonPage))

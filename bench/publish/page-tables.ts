@@ -1,4 +1,5 @@
-// The tables of the benchmarks page: those of the terminal, with labels for readers who do not know the benchmarks.
+// Formats the tables of the benchmarks page. They are the terminal's tables, relabelled for readers who do not know the
+// benchmarks.
 import { MANY, ONE, REQUESTS } from '../harness/benchmark.js'
 import type { Figure, Measured } from '../harness/result.js'
 import { table } from '../harness/table.js'
@@ -26,23 +27,23 @@ const HEADERS: Readonly<Record<string, string>> = {
   'saved to their rows/s': 'Saved/s',
 }
 /** Names of packages, methods and percentiles keep their case. */
-const NAME = /^(better-sqlite3|admit|transaction|set|p99)\b/
+const CASE_SENSITIVE_NAME = /^(better-sqlite3|admit|transaction|set|p99)\b/
 
-const header = (title: string): string =>
-  HEADERS[title] ?? (NAME.test(title) ? title : title.charAt(0).toUpperCase() + title.slice(1))
+const formatHeader = (title: string): string =>
+  HEADERS[title] ?? (CASE_SENSITIVE_NAME.test(title) ? title : title.charAt(0).toUpperCase() + title.slice(1))
 
-const labelled = (figure: Figure): Figure => ({
+const relabel = (figure: Figure): Figure => ({
   ...figure,
-  column: header(figure.column),
-  ...(figure.table !== undefined && { table: header(figure.table) }),
+  column: formatHeader(figure.column),
+  ...(figure.table !== undefined && { table: formatHeader(figure.table) }),
 })
 
-/** The page's section on the method says this once, for all tables. */
+/** Matches the notes that are removed here, because the page's "Method" section states them once for all tables. */
 const METHOD_NOTE = /^(Brackets give .*|Turns last \d+ ms\. ?)/gm
 
 /** Returns the tables and then the notes. */
 export function pageTables(measured: Measured): string[] {
-  const text = table({ ...measured, figures: measured.figures.map(labelled) })
+  const text = table({ ...measured, figures: measured.figures.map(relabel) })
   // A terminal needs a word to mark a winner. On a page, bold is enough, and "0.99× faster" reads as a contradiction.
   return text
     .replaceAll(/ (faster|better)\*\*/g, (mark) => '**'.padEnd(mark.length))

@@ -1,4 +1,5 @@
-// One of the processes that compete for a key. Its callers acquire, work and release until the time is over.
+// One of the processes that compete for a key in the contention benchmarks. Each of its callers acquires, works and
+// releases in a loop until the time is up.
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
@@ -13,58 +14,60 @@ import { withUnlock } from '../measure/unlock.js'
 import { requirePeer } from '../peers/load.js'
 
 export interface Task {
-  readonly way: keyof typeof ways
+  /** The lock implementation to use. */
+  readonly way: keyof typeof implementations
   /** The port of Redis, or the path of an SQLite file. */
   readonly at: number | string
   readonly key: string
   /** How many callers may hold the key at once. */
   readonly limit: number
-  /** In this process. */
+  /** The number of callers in this process. */
   readonly callers: number
   readonly workMs: number
   readonly pauseMs: number
-  /** By `Date.now()`, which all processes share. */
+  /** A `Date.now()` timestamp, because all processes share that clock. */
   readonly startAtMs: number
   readonly seconds: number
 }
 
 export interface Report {
-  /** The wait for each acquisition. Callers that still wait at the end are served afterwards, and are included. */
+  /** The wait for each acquisition, including those that began in the measured time but were granted after it. */
   readonly waitsMs: number[]
   /** The acquisitions of each caller within the measured time. */
   readonly counts: number[]
+  /** The number of Redis commands that this process sent. */
   readonly commands: number
 }
 
-type Take = () => Promise<{ release(): unknown }>
+type Acquire = () => Promise<{ release(): unknown }>
 
 const TTL_MS = 30_000
 const POLL_MS = 5
 
-function holdfast(store: LeaseStore, { key, limit }: Task, defer: Defer): () => Take {
+function holdfast(store: LeaseStore, { key, limit }: Task, defer: Defer): () => Acquire {
   const leases = createLeases({ store, ttlMs: TTL_MS, waitMs: TTL_MS })
   defer(() => leases.close())
   const options = limit === 1 ? {} : { limit }
   return () => () => leases.acquire(key, options)
 }
 
-/** Each way opens what the process shares, and returns a function that opens one caller. */
-const ways = {
+/** Each implementation opens the resources that its callers share, and returns a function that creates one caller. */
+const implementations = {
   redisStore: (task: Task, defer: Defer) => holdfast(redisStore(redisAt(Number(task.at), defer)), task, defer),
 
   sqliteStore: (task: Task, defer: Defer) =>
     holdfast(sqliteStore({ path: String(task.at), Database, synchronous: 'full' }), task, defer),
 
-  /** A list with one permit: first in, first out in the server, and lost for ever when its holder dies. */
+  /** A list that holds one permit. Redis serves waiters in FIFO order, but the permit is lost if its holder dies. */
   blpop:
     ({ at, key }: Task, defer: Defer) =>
-    (): Take => {
+    (): Acquire => {
       const client = redisAt(Number(at), defer)
       const permit = { release: () => client.rpush(key, 'permit') }
       return () => client.blpop(key, 0).then(() => permit)
     },
 
-  setNx({ at, key }: Task, defer: Defer): () => Take {
+  setNx({ at, key }: Task, defer: Defer): () => Acquire {
     const client = withUnlock(redisAt(Number(at), defer))
     return () => async () => {
       const claim = randomUUID()
@@ -73,8 +76,8 @@ const ways = {
     }
   },
 
-  /** It polls every 10 ms, its default. */
-  redisSemaphore({ at, key, limit }: Task, defer: Defer): () => Take {
+  /** This library polls every 10 ms by default. */
+  redisSemaphore({ at, key, limit }: Task, defer: Defer): () => Acquire {
     const client = redisAt(Number(at), defer)
     const { Mutex, Semaphore } = requirePeer('redis-semaphore')
     const options = { acquireTimeout: TTL_MS }
@@ -85,8 +88,8 @@ const ways = {
     }
   },
 
-  /** A row as the lock, while SQLite's own busy handler waits for the file. */
-  busyHandler({ at, key }: Task, defer: Defer): () => Take {
+  /** Uses a row as the lock, and lets SQLite's busy handler wait for access to the file. */
+  busyHandler({ at, key }: Task, defer: Defer): () => Acquire {
     const db = new Database(String(at))
     defer(() => db.close())
     db.exec(`PRAGMA busy_timeout = ${TTL_MS}; PRAGMA synchronous = FULL`)
@@ -101,26 +104,28 @@ const ways = {
 }
 
 async function compete(task: Task, defer: Defer): Promise<Report> {
-  const sent = countCommands(defer)
-  const takes = Array.from({ length: task.callers }, ways[task.way](task, defer))
+  const commandCount = countCommands(defer)
+  const acquirers = Array.from({ length: task.callers }, implementations[task.way](task, defer))
   await sleep(Math.max(0, task.startAtMs - Date.now()))
-  const sentBefore = sent()
-  const endMs = performance.now() + (task.startAtMs - Date.now()) + 1_000 * task.seconds
+
+  const commandsBefore = commandCount()
+  const endAtMs = performance.now() + (task.startAtMs - Date.now()) + 1_000 * task.seconds
   const waitsMs: number[] = []
-  const caller = async (take: Take) => {
+  const runCaller = async (acquire: Acquire) => {
     let count = 0
-    for (let askedMs = performance.now(); askedMs < endMs; askedMs = performance.now()) {
-      const held = await take()
-      waitsMs.push(performance.now() - askedMs)
-      if (performance.now() < endMs) count++
+    for (let requestedAtMs = performance.now(); requestedAtMs < endAtMs; requestedAtMs = performance.now()) {
+      const lock = await acquire()
+      waitsMs.push(performance.now() - requestedAtMs)
+      if (performance.now() < endAtMs) count++
       if (task.workMs > 0) await sleep(task.workMs)
-      await held.release()
+      await lock.release()
       if (task.pauseMs > 0) await sleep(task.pauseMs)
     }
     return count
   }
-  const counts = await Promise.all(takes.map(caller))
-  return { waitsMs, counts, commands: sent() - sentBefore }
+
+  const counts = await Promise.all(acquirers.map(runCaller))
+  return { waitsMs, counts, commands: commandCount() - commandsBefore }
 }
 
 const functions = { compete: (task: Task) => withCleanups((defer) => compete(task, defer)), ping() {} }

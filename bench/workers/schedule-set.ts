@@ -1,4 +1,5 @@
-// One of the processes that follow a list with a daily schedule for each tenant, in Holdfast or in BullMQ.
+// One of the processes of the schedule set benchmark. It runs a daily schedule for each tenant in a list, with either
+// Holdfast or BullMQ.
 import { once } from 'node:events'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { setTimeout } from 'node:timers/promises'
@@ -9,7 +10,7 @@ import { Redis } from 'ioredis5'
 import pg from 'pg'
 import { serve } from '../../test/cache/remote.js'
 import { heapBytes } from '../harness/heap.js'
-import { JOB_MS, LEADER_TTL_MS, LIMIT, type Run, schedulesAt } from '../measure/schedules.js'
+import { CONCURRENCY_LIMIT, JOB_MS, LEADER_TTL_MS, type Run, schedulesAt } from '../measure/schedules.js'
 import { requirePeer } from '../peers/load.js'
 
 interface Entry {
@@ -18,12 +19,12 @@ interface Entry {
   readonly timezone: string
 }
 
-/** Starts the entries. With `isFirst`, this process is the one that stores them, if only one has to. */
+/** Starts the schedules. BullMQ needs only one process to store them, which is the one with `isFirst`. */
 type Start = (entries: Entry[], isFirst: boolean) => Promise<void>
 
-const [way = '', url = ''] = process.argv.slice(2)
+const [engine = '', url = ''] = process.argv.slice(2)
 const runs: Run[] = []
-const delays = monitorEventLoopDelay({ resolution: 10 })
+const eventLoopDelay = monitorEventLoopDelay({ resolution: 10 })
 let commands = 0
 let lostLeases = 0
 
@@ -36,7 +37,8 @@ async function job(id: number): Promise<void> {
   runs.push({ id, startMs, endMs: monotonicMs(), endWallMs: Date.now() })
 }
 
-function counted(Client: typeof Redis): Redis {
+/** Connects a client, and counts the commands of every instance of its class. */
+function createCountingClient(Client: typeof Redis): Redis {
   const { sendCommand } = Client.prototype
   Client.prototype.sendCommand = function (...args) {
     commands++
@@ -47,25 +49,26 @@ function counted(Client: typeof Redis): Redis {
 
 async function holdfast(store: LeaseStore): Promise<Start> {
   const leases = createLeases({ store })
-  await new Promise<void>((leads) => {
+  // Hold a leader's lease with a short TTL, to detect whether the schedules starve its renewals.
+  await new Promise<void>((onElected) => {
     const leader = leases.elect(`leader-${process.pid}`, { ttlMs: LEADER_TTL_MS }, async ({ signal }) => {
-      leads()
+      onElected()
       await once(signal, 'abort')
       if (!isResigning) lostLeases++
     })
     resign = () => leader.stop()
   })
   return (entries) =>
-    scheduleEach(leases, 'sync', { list: async () => entries, limit: LIMIT }, ({ id }) => job(id)).refresh()
+    scheduleEach(leases, 'sync', { list: async () => entries, limit: CONCURRENCY_LIMIT }, ({ id }) => job(id)).refresh()
 }
 
 async function bullmq(): Promise<Start> {
   const { Queue, Worker } = requirePeer('bullmq')
-  const connection = counted(requirePeer('ioredis').Redis)
+  const connection = createCountingClient(requirePeer('ioredis').Redis)
   const queue = new Queue('sync', { connection })
-  await queue.setGlobalConcurrency(LIMIT)
+  await queue.setGlobalConcurrency(CONCURRENCY_LIMIT)
   const work = ({ data }: { data: Pick<Entry, 'id'> }) => job(data.id)
-  await new Worker('sync', work, { connection, concurrency: LIMIT }).waitUntilReady()
+  await new Worker('sync', work, { connection, concurrency: CONCURRENCY_LIMIT }).waitUntilReady()
   const upsert = ({ id, cron, timezone }: Entry) =>
     queue.upsertJobScheduler(
       `sync-${id}`,
@@ -73,12 +76,12 @@ async function bullmq(): Promise<Start> {
       { data: { id }, opts: { removeOnComplete: true } },
     )
   return async (entries, isFirst) => {
-    for (let first = 0; isFirst && first < entries.length; first += 100)
-      await Promise.all(entries.slice(first, first + 100).map(upsert))
+    for (let offset = 0; isFirst && offset < entries.length; offset += 100)
+      await Promise.all(entries.slice(offset, offset + 100).map(upsert))
   }
 }
 
-const WAYS = {
+const ENGINES = {
   Postgres() {
     const pool = new pg.Pool({ connectionString: url, max: 10, idleTimeoutMillis: 0 })
     // The server ends each response with this message.
@@ -86,33 +89,33 @@ const WAYS = {
       postgresStore(pool.on('connect', ({ connection }) => connection.on('readyForQuery', () => commands++))),
     )
   },
-  Redis: () => holdfast(redisStore(counted(Redis))),
+  Redis: () => holdfast(redisStore(createCountingClient(Redis))),
   BullMQ: bullmq,
 }
-export type Way = keyof typeof WAYS
+export type Engine = keyof typeof ENGINES
 
 let isResigning = false
 let resign = async (): Promise<void> => {}
-const start = await WAYS[way as Way]()
+const start = await ENGINES[engine as Engine]()
 let entries: Entry[] = []
 
 const functions = {
-  /** Makes the list, which is not part of any measurement. */
-  prepare(length: number, dueMs: number): void {
-    const schedules = schedulesAt(dueMs)
+  /** Builds the list in advance, so that this is not part of any measurement. */
+  prepare(length: number, dueAtMs: number): void {
+    const schedules = schedulesAt(dueAtMs)
     entries = Array.from({ length }, (_, id) => ({ id, ...schedules[id % schedules.length] }) as Entry)
   },
   start: (isFirst: boolean) => start(entries, isFirst),
   /** Measures the event loop's delay from here on. */
   watch(): void {
-    delays.enable()
+    eventLoopDelay.enable()
   },
-  /** The leader stops, so that its renewals are not counted as the cost of the entries. */
+  /** Stops the leader, so that its renewals are not counted as a cost of the schedules. */
   async resign(): Promise<void> {
     isResigning = true
     await resign()
   },
-  health: () => ({ longestDelayMs: delays.max / 1e6, lostLeases }),
+  health: () => ({ longestDelayMs: eventLoopDelay.max / 1e6, lostLeases }),
   heapBytes,
   commands: () => commands,
   runCount: () => runs.length,

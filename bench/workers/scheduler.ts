@@ -1,4 +1,5 @@
-// One of the processes that have a daily cron schedule for each tenant.
+// One of the processes of the `schedules` benchmark. It registers a daily cron schedule for each tenant, and records
+// how late each run starts.
 import { createLeases } from 'holdfast'
 import { postgresStore } from 'holdfast/postgres'
 import pg from 'pg'
@@ -14,8 +15,8 @@ let queries = 0
 pool.on('connect', ({ connection }) => connection.on('readyForQuery', () => queries++))
 
 const functions = {
-  add(tenants: number, dueMs: number): void {
-    const schedules = schedulesAt(dueMs)
+  add(tenants: number, dueAtMs: number): void {
+    const schedules = schedulesAt(dueAtMs)
     for (let tenant = 0; tenant < tenants; tenant++) {
       leases.schedule(`digest:${tenant}`, schedules[tenant % schedules.length] ?? '', ({ scheduledFor }) => {
         runs.push([tenant, Date.now() - scheduledFor.getTime()])
