@@ -1,53 +1,68 @@
-// The errors on useless connections name the client option that helps.
+// If a connection is half-open, frozen or leads to a former primary, the store's error says what to check or change.
 import { expect, it } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { ServerProxy } from '../../../servers/address.js'
 import { readDocumentedOptions } from '../../page-options.js'
 import { acquireOrThrow, failCommand, makeAcquireRequest, mongodbFixtureForSuite } from '../harness.js'
 
-const h = mongodbFixtureForSuite()
+const NOT_WRITABLE_PRIMARY = 10_107
 
-async function errorInSilence(options: object): Promise<string> {
-  const address = await ServerProxy.start(h.server)
-  h.defer(() => address.stop())
-  const db = h.connect(options, `mongodb://127.0.0.1:${address.port}/test?directConnection=true`)
-  h.defer(() => address.closeHalfOpen())
+const fixture = mongodbFixtureForSuite()
+
+/** Makes the connection of a new client half-open, and returns the error message of a call that times out on it. */
+async function provokeHalfOpenError(clientOptions: object): Promise<string> {
+  const proxy = await ServerProxy.start(fixture.server)
+  fixture.defer(() => proxy.stop())
+  const db = fixture.connect(clientOptions, `mongodb://127.0.0.1:${proxy.port}/test?directConnection=true`)
+  fixture.defer(() => proxy.closeHalfOpen())
   await db.command({ ping: 1 })
-  address.silence()
+
+  proxy.silence()
   return mongodbStore(db)
     .inspect('k', { timeoutMs: 200 })
     .then(String, ({ message }) => message)
 }
 
-it("a timeout names the options for the store's own client, unless the client has them", async () => {
-  expect(await errorInSilence({})).toMatch(
+it('a timeout on a half-open connection recommends client options, unless the client already has them', async () => {
+  expect(await provokeHalfOpenError({})).toMatch(
     /give the store its own client, with connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000. Keep these options off/,
   )
-  expect(await errorInSilence(readDocumentedOptions('mongodb', 'connect'))).toMatch(/did not respond.*is running$/)
+
+  // The `$` shows that the message ends before the recommendation.
+  const documentedOptions = readDocumentedOptions('mongodb', 'connect')
+  expect(await provokeHalfOpenError(documentedOptions)).toMatch(/did not respond.*is running$/)
 })
 
 it.each([
   [100, 'check that a majority of the members is running'],
-  [0, 'check that a majority of the members is running'],
+  [0, 'check that a majority of the members is running'], // 0 means no limit
   [2, 'no free connection'],
-])('on a frozen server, calls that queue in a pool of %i time out with "%s"', async (maxPoolSize, text) => {
-  const db = h.connect({ maxPoolSize })
+])('on a frozen server, queued calls with maxPoolSize %i time out with "%s"', async (maxPoolSize, advice) => {
+  const db = fixture.connect({ maxPoolSize })
   await db.command({ ping: 1 })
   const store = mongodbStore(db)
-  await h.server.freeze()
-  // The driver opens two connections at a time, so the other calls queue.
+
+  await fixture.server.freeze()
+  // The driver opens two connections at a time, so the other calls queue even if the pool is not full.
   const errors = await Promise.all(
     Array.from({ length: 6 }, () => store.inspect('k', { timeoutMs: 200 }).catch(String)),
   )
-  h.server.thaw()
-  expect(errors[0]).toContain(text)
+  fixture.server.thaw()
+
+  expect(errors[0]).toContain(advice)
 })
 
-it('a write to a former primary names directConnection', async () => {
-  const store = mongodbStore(h.connect({ appName: 'demoted' }))
+it('a write to a former primary fails with a transient error that advises removing directConnection', async () => {
+  const store = mongodbStore(fixture.connect({ appName: 'demoted' }))
   await acquireOrThrow(store, makeAcquireRequest('first'))
-  const data = { failCommands: ['findAndModify', 'insert', 'update'], errorCode: 10_107, appName: 'demoted' }
-  h.defer(await failCommand(h.server, 'alwaysOn', data))
+
+  const fault = {
+    failCommands: ['findAndModify', 'insert', 'update'],
+    errorCode: NOT_WRITABLE_PRIMARY,
+    appName: 'demoted',
+  }
+  fixture.defer(await failCommand(fixture.server, 'alwaysOn', fault))
+
   await expect(store.acquire(makeAcquireRequest('second'))).rejects.toMatchObject({
     permanent: false,
     message: expect.stringContaining('remove directConnection=true'),

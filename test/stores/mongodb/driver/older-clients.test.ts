@@ -1,4 +1,5 @@
-// Other releases of Mongoose and of the driver: a call works, or its error names the version that it needs.
+// With older and newer releases of Mongoose and the MongoDB driver, each call either works, or fails with an error that
+// names the minimum version.
 import { createRequire } from 'node:module'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
@@ -9,8 +10,8 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { createAppWithPackages, requireOldClient, runCli } from '../../older-clients.js'
 import { defineUpdateOneTests } from '../fence/update-one-cases.js'
 
-const NEEDED = 'mongodb 6 or Mongoose 8'
-const grantOf = (token: number) => ({ key: 'prices', token, claim: `claim-${token}`, holder: 'test' })
+const MINIMUM_VERSIONS = 'mongodb 6 or Mongoose 8'
+const grantWithToken = (token: number) => ({ key: 'prices', token, claim: `claim-${token}`, holder: 'test' })
 
 let server: MongodbServer
 beforeAll(async () => {
@@ -23,51 +24,58 @@ describe.each([
   ['mongoose6', 'driver'],
   ['mongoose7', 'connection'],
   ['mongoose7', 'driver'],
-])('with %s, through its %s', (name, through) => {
-  const mongoose = requireOldClient<typeof import('mongoose')>(name)
+])('with %s, through its %s', (packageName, handleKind) => {
+  const mongoose = requireOldClient<typeof import('mongoose')>(packageName)
 
   /** The connection is still opening when Holdfast gets it. */
-  function open() {
-    if (through === 'connection') {
+  function startConnecting() {
+    if (handleKind === 'connection') {
       const connection = mongoose.createConnection(server.url)
       return { db: connection, client: connection }
     }
+
     const client = new mongoose.mongo.MongoClient(server.url)
     return { db: client.db(), client }
   }
 
-  it('locks, records and fenced transactions name the version that they need', async ({ onTestFinished }) => {
-    const { db, client } = open()
+  it('locks, records and fenced transactions fail, and name the minimum version', async ({ onTestFinished }) => {
+    const { db, client } = startConnecting()
     onTestFinished(() => client.close())
-    const [store, fence, records] = [mongodbStore(db), mongodbFence(db), mongodbRecords(db)]
+    const store = mongodbStore(db)
+    const fence = mongodbFence(db)
+    const records = mongodbRecords(db)
     const request = { key: 'order-1', fingerprint: 'f' }
     await using leases = createLeases({ store })
-    await expect(leases.acquire('prices')).rejects.toThrow(NEEDED)
-    await expect(leases.acquire('prices', { limit: 2 })).rejects.toThrow(NEEDED)
-    await expect(once(records, request, () => 1)).rejects.toThrow(NEEDED)
-    await expect(fence.transaction(grantOf(1))).rejects.toThrow(NEEDED)
+
+    await expect(leases.acquire('prices')).rejects.toThrow(MINIMUM_VERSIONS)
+    await expect(leases.acquire('prices', { limit: 2 })).rejects.toThrow(MINIMUM_VERSIONS)
+    await expect(once(records, request, () => 1)).rejects.toThrow(MINIMUM_VERSIONS)
+    await expect(fence.transaction(grantWithToken(1))).rejects.toThrow(MINIMUM_VERSIONS)
+
     const session = await client.startSession()
     session.startTransaction()
-    await expect(fence.admit(session, grantOf(1))).rejects.toThrow(NEEDED)
-    await expect(onceInTransaction(session, records, request, () => 1)).rejects.toThrow(NEEDED)
+    await expect(fence.admit(session, grantWithToken(1))).rejects.toThrow(MINIMUM_VERSIONS)
+    await expect(onceInTransaction(session, records, request, () => 1)).rejects.toThrow(MINIMUM_VERSIONS)
+
     // Reading works, and the failed calls have not taken the lock.
     expect(await store.inspect('prices')).toBeNull()
   })
 
-  it('install and updateOne work', async ({ onTestFinished }) => {
-    const { db, client } = open()
+  it('fence.install works, and fence.updateOne rejects a stale token', async ({ onTestFinished }) => {
+    const { db, client } = startConnecting()
     onTestFinished(() => client.close())
     const fence = mongodbFence(db)
     await fence.install()
     const prices = db.collection('prices')
     const { insertedId: _id } = await prices.insertOne({})
-    const write = (token: number) => fence.updateOne(prices, grantOf(token), { _id }, { $set: { cents: token } })
+    const write = (token: number) => fence.updateOne(prices, grantWithToken(token), { _id }, { $set: { cents: token } })
+
     expect(await write(2)).toBe('written')
     await expect(write(1)).rejects.toThrow(StaleTokenError)
   })
 })
 
-describe('the forms of updateOne with Mongoose 8.0', () =>
+describe('fence.updateOne with Mongoose 8.0', () =>
   defineUpdateOneTests(requireOldClient('mongoose'), () => server.url))
 
 it.for([
@@ -75,17 +83,24 @@ it.for([
   [7, './'],
   [8, '../../../clients/latest/'],
 ] as const)(
-  'with mongodb %d, both indexes for pruning are created, within a time limit',
-  async ([major, folder], { onTestFinished }) => {
-    const load = createRequire(new URL(folder, import.meta.url))
-    expect(Number.parseInt(load('mongodb/package.json').version, 10)).toBe(major)
-    const { MongoClient }: typeof import('mongodb') = load('mongodb')
+  'with mongodb %d, both indexes for pruning are created, with a time limit and a majority write concern',
+  async ([majorVersion, folder], { onTestFinished }) => {
+    const requireFromFolder = createRequire(new URL(folder, import.meta.url))
+    expect(Number.parseInt(requireFromFolder('mongodb/package.json').version, 10)).toBe(majorVersion)
+    const { MongoClient }: typeof import('mongodb') = requireFromFolder('mongodb')
+
     const client = new MongoClient(server.url, { monitorCommands: true, w: 0 })
     onTestFinished(() => client.close())
-    const builds: object[] = []
-    client.on('commandStarted', ({ commandName, command }) => commandName === 'createIndexes' && builds.push(command))
-    const db = client.db(`indexes${major}`)
-    const [store, records] = [mongodbStore(db), mongodbRecords(db)]
+    const indexCommands: object[] = []
+    client.on(
+      'commandStarted',
+      ({ commandName, command }) => commandName === 'createIndexes' && indexCommands.push(command),
+    )
+    const db = client.db(`indexes${majorVersion}`)
+    const store = mongodbStore(db)
+    const records = mongodbRecords(db)
+
+    // The first use of the records creates their index. For the leases, pruning creates it.
     await once(records, { key: 'order-1', fingerprint: 'f' }, () => 1)
     await store.acquire({ key: 'prices', claim: 'a', holder: 'test', ttlMs: 60_000 })
     await waitUntil('the index of the leases', () =>
@@ -93,13 +108,16 @@ it.for([
     )
     await Promise.all([store.close(), records.close()])
     await waitUntil('the index of the records', () => db.collection('holdfast_records').indexExists('keepMs_1'))
-    for (const build of builds)
-      expect(build).toMatchObject({ maxTimeMS: expect.any(Number), writeConcern: { w: 'majority' } })
+
+    for (const command of indexCommands)
+      expect(command).toMatchObject({ maxTimeMS: expect.any(Number), writeConcern: { w: 'majority' } })
   },
 )
 
-it('with mongodb 5, doctor names the version that is needed', async () => {
+it('with mongodb 5, doctor names the minimum version', async () => {
   const application = createAppWithPackages({ mongodb: 'mongoose7/node_modules/mongodb' })
+
   const { output } = await runCli(application, 'doctor', '--json', '--store', server.url)
-  expect(output).toContain(NEEDED)
+
+  expect(output).toContain(MINIMUM_VERSIONS)
 })

@@ -1,4 +1,7 @@
-// The tests of fenced transactions, which run on one member and on three.
+// The tests of fenced transactions that run on both a one-member and a three-member replica set.
+//
+// MongoDB has no shared locks, so the fence stores each resource's token in 16 documents (stripes). A transaction
+// checks and locks one stripe, and a new holder writes its token to all of them.
 import type { ClientSession } from 'mongodb'
 import { Schema } from 'mongoose'
 import { expect, it } from 'vitest'
@@ -9,262 +12,336 @@ import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { failCommand, type MongodbFixture, makeGrant, stringIdCollection, uniqueName } from '../harness.js'
 
-export function defineFenceTests(h: MongodbFixture): void {
-  const registers = (db = h.db) => stringIdCollection(db, 'registers')
-  const storedValue = async (_id: string) => (await registers().findOne({ _id }))?.value
-  const set = (_id: string, value: string, session: ClientSession, db = h.db) =>
+const STRIPE_COUNT = 16
+const WRITE_CONCERN_TIMEOUT = 64
+
+export function defineFenceTests(fixture: MongodbFixture): void {
+  /** The application's data, which the fence protects. */
+  const registers = (db = fixture.db) => stringIdCollection(db, 'registers')
+  const readValue = async (_id: string) => (await registers().findOne({ _id }))?.value
+  const setValue = (_id: string, value: string, session: ClientSession, db = fixture.db) =>
     registers(db).updateOne({ _id }, { $set: { value } }, { session, upsert: true })
-  const inOwn = <T>(body: (session: ClientSession) => Promise<T>) =>
-    h.db.client.withSession((session) => session.withTransaction(body))
+  const inDriverTransaction = <T>(body: (session: ClientSession) => Promise<T>) =>
+    fixture.db.client.withSession((session) => session.withTransaction(body))
 
   /** The two ways to run a fenced transaction. */
-  const WAYS = {
+  const FENCE_METHODS = {
     transaction: <T>(grant: Grant | Grant[], work: (session: ClientSession) => Promise<T>) =>
-      mongodbFence(h.db).transaction(grant, work),
+      mongodbFence(fixture.db).transaction(grant, work),
     admit: <T>(grant: Grant | Grant[], work: (session: ClientSession) => Promise<T>) =>
-      inOwn(async (session) => {
-        await mongodbFence(h.db).admit(session, grant)
+      inDriverTransaction(async (session) => {
+        await mongodbFence(fixture.db).admit(session, grant)
         return work(session)
       }),
   }
 
-  it('the first fenced transactions of a database all commit, although their collection is missing', async () => {
-    const fence = mongodbFence(h.db, { collection: uniqueName() })
-    await h.db.createCollection('registers')
+  it("concurrent fenced transactions all commit, although the fence's collection does not exist yet", async () => {
+    const fence = mongodbFence(fixture.db, { collection: uniqueName() })
+    await fixture.db.createCollection('registers')
+
     await Promise.all(Array.from({ length: 6 }, () => fence.transaction(makeGrant(uniqueName(), 1))))
   })
 
-  for (const [way, fenced] of Object.entries(WAYS)) {
-    const write = (grant: Grant, value: string) => fenced(grant, (session) => set(grant.key, value, session))
+  for (const [method, runFenced] of Object.entries(FENCE_METHODS)) {
+    const write = (grant: Grant, value: string) => runFenced(grant, (session) => setValue(grant.key, value, session))
 
-    it(`${way}: a lower token, and the same token of another claim, are rejected before the work`, async () => {
+    it(`${method}: a lower token, or the same token with another claim, is rejected before the work runs`, async () => {
       const key = uniqueName()
       await write(makeGrant(key, 2), 'new')
-      // Each attempt reads another of the resource's documents.
-      for (let n = 0; n < 16; n++) await expect(write(makeGrant(key, 1), 'old')).rejects.toThrow(StaleTokenError)
+
+      // Each attempt checks only one stripe, and a new fence starts at a random one.
+      for (let n = 0; n < STRIPE_COUNT; n++)
+        await expect(write(makeGrant(key, 1), 'old')).rejects.toThrow(StaleTokenError)
       await expect(write({ ...makeGrant(key, 2), claim: 'other' }, 'twin')).rejects.toMatchObject({ admitted: 2 })
-      expect(await storedValue(key)).toBe('new')
+
+      expect(await readValue(key)).toBe('new')
     })
 
-    it(`${way}: an error of the work rolls back its writes and the token`, async () => {
+    it(`${method}: if the work fails, its writes and its token are rolled back`, async () => {
       const key = uniqueName()
-      const failing = fenced(makeGrant(key, 3), (session) => set(key, 'x', session).then(() => Promise.reject('mine')))
-      await expect(failing).rejects.toBe('mine')
-      expect(await storedValue(key)).toBe(undefined)
-      await write(makeGrant(key, 2), 'second')
+
+      const failingTransaction = runFenced(makeGrant(key, 3), (session) =>
+        setValue(key, 'x', session).then(() => Promise.reject('the work failed')),
+      )
+      await expect(failingTransaction).rejects.toBe('the work failed')
+
+      expect(await readValue(key)).toBe(undefined)
+      await write(makeGrant(key, 2), 'second') // would be stale if token 3 had been stored
     })
 
-    it(`${way}: the next holder waits for an open transaction of the old one, and sees its write`, async () => {
+    it(`${method}: a new holder waits for the old holder's open transaction, and sees its write`, async () => {
       const key = uniqueName()
       await write(makeGrant(key, 1), 'first')
-      let next: Promise<unknown> | undefined
-      const conflicts = async () => (await h.server.adminCommand({ serverStatus: 1 })).transactions.totalAborted
-      await fenced(makeGrant(key, 1), async (session) => {
-        const before = await conflicts()
-        next = fenced(makeGrant(key, 2), (own) => registers().findOne({ _id: key }, { session: own }))
-        await waitUntil('a conflict', async () => (await conflicts()) > before)
-        await set(key, 'last write', session)
+      let newHolderRead: Promise<unknown> | undefined
+      const countAborts = async () => (await fixture.server.adminCommand({ serverStatus: 1 })).transactions.totalAborted
+
+      // The old holder writes only after the new holder's check has run into its transaction and been aborted.
+      await runFenced(makeGrant(key, 1), async (oldSession) => {
+        const abortsBefore = await countAborts()
+        newHolderRead = runFenced(makeGrant(key, 2), (newSession) =>
+          registers().findOne({ _id: key }, { session: newSession }),
+        )
+        await waitUntil('a conflict', async () => (await countAborts()) > abortsBefore)
+        await setValue(key, 'last write', oldSession)
       })
-      expect(await next).toMatchObject({ value: 'last write' })
+
+      expect(await newHolderRead).toMatchObject({ value: 'last write' })
     })
 
-    it(`${way}: a new holder gets in while the transactions of the old one overlap without a gap`, async () => {
+    it(`${method}: a new holder is admitted even if the old holder always has a transaction open`, async () => {
       const key = uniqueName()
-      const old = mongodbFence(h.db)
-      await old.transaction(makeGrant(key, 1))
-      // Each transaction stays open until the next one has been admitted or rejected.
-      const chain = (entered: () => void): Promise<unknown> => {
-        let next: Promise<unknown> | undefined
-        const own = old.transaction(makeGrant(key, 1), async () => {
-          entered()
+      const oldFence = mongodbFence(fixture.db)
+      await oldFence.transaction(makeGrant(key, 1))
+
+      // Each transaction stays open until the next one has been admitted or rejected. Resolves with the first error.
+      const chainTransactions = (onChecked: () => void): Promise<unknown> => {
+        let restOfChain: Promise<unknown> | undefined
+        const transaction = oldFence.transaction(makeGrant(key, 1), async () => {
+          onChecked()
           await new Promise<void>((resolve) => {
-            next = chain(resolve)
+            restOfChain = chainTransactions(resolve)
           })
         })
-        return own.then(
-          () => next,
-          (error) => entered() ?? error,
+        return transaction.then(
+          () => restOfChain,
+          (error) => onChecked() ?? error,
         )
       }
-      const started = deferred()
-      const ended = chain(started.resolve)
-      await started.promise
+      const chainStarted = deferred()
+      const oldHolderError = chainTransactions(chainStarted.resolve)
+      await chainStarted.promise
+
       await write(makeGrant(key, 2), 'new')
-      expect(await ended).toBeInstanceOf(StaleTokenError)
+
+      expect(await oldHolderError).toBeInstanceOf(StaleTokenError)
     })
 
-    it(`${way}: several grants are admitted together or not at all, and a grant with a limit never`, async () => {
-      const [a, b] = [uniqueName(), uniqueName()]
-      const admit = (...grants: Grant[]) => fenced(grants, async () => {})
-      await Promise.all([admit(makeGrant(a, 1), makeGrant(b, 1)), admit(makeGrant(b, 1), makeGrant(a, 1))])
-      await admit(makeGrant(b, 3))
-      await expect(admit(makeGrant(a, 2), makeGrant(b, 2))).rejects.toThrow(StaleTokenError)
-      await admit(makeGrant(a, 1))
-      await expect(admit({ ...makeGrant(a, 5), limit: 2 })).rejects.toThrow(/grant.limit/)
+    it(`${method}: several grants are admitted atomically, and a semaphore's grant is rejected`, async () => {
+      const keyA = uniqueName()
+      const keyB = uniqueName()
+      const admit = (...grants: Grant[]) => runFenced(grants, async () => {})
+
+      // Concurrent calls may list the same keys in opposite orders.
+      await Promise.all([admit(makeGrant(keyA, 1), makeGrant(keyB, 1)), admit(makeGrant(keyB, 1), makeGrant(keyA, 1))])
+
+      // Token 2 is stale for key B, so it must not be stored for key A either.
+      await admit(makeGrant(keyB, 3))
+      await expect(admit(makeGrant(keyA, 2), makeGrant(keyB, 2))).rejects.toThrow(StaleTokenError)
+      await admit(makeGrant(keyA, 1))
+
+      await expect(admit({ ...makeGrant(keyA, 5), limit: 2 })).rejects.toThrow(/grant.limit/)
     })
   }
 
-  it('sixteen transactions of one holder are open at once, also if they are its first', async () => {
-    const [fence, grant] = [mongodbFence(h.db), makeGrant(uniqueName(), 1)]
-    let open = 0
-    const meet = () => {
-      open++
-      return waitUntil('sixteen open transactions', () => open === 16)
+  it('one holder can have a transaction open on each of the 16 stripes, even if they are its first', async () => {
+    const fence = mongodbFence(fixture.db)
+    const grant = makeGrant(uniqueName(), 1)
+    let openCount = 0
+    const waitUntilAllAreOpen = () => {
+      openCount++
+      return waitUntil('sixteen open transactions', () => openCount === STRIPE_COUNT)
     }
-    await Promise.all(Array.from({ length: 16 }, () => fence.transaction(grant, meet)))
+
+    await Promise.all(Array.from({ length: STRIPE_COUNT }, () => fence.transaction(grant, waitUntilAllAreOpen)))
   })
 
-  it('the work runs once if it meets a write conflict, and once if the server has aborted its transaction', async () => {
-    const [fence, key] = [mongodbFence(h.db), uniqueName()]
+  it('the work is not rerun after a write conflict, or after the server has aborted its transaction', async () => {
+    const fence = mongodbFence(fixture.db)
+    const key = uniqueName()
     let runs = 0
-    const conflicting = fence.transaction(makeGrant(key, 1), async (session) => {
+
+    // The insert has no session, so it changes the document after the transaction has taken its snapshot.
+    const conflictingTransaction = fence.transaction(makeGrant(key, 1), async (session) => {
       runs++
       await registers().insertOne({ _id: key, value: 'outside' })
-      await set(key, 'inside', session)
+      await setValue(key, 'inside', session)
     })
-    await expect(conflicting).rejects.toMatchObject({ codeName: 'WriteConflict' })
-    const swallowing = fence.transaction(makeGrant(key, 1), async (session) => {
+    await expect(conflictingTransaction).rejects.toMatchObject({ codeName: 'WriteConflict' })
+
+    // The duplicate key makes the server abort the transaction, although the work swallows the error.
+    const abortedTransaction = fence.transaction(makeGrant(key, 1), async (session) => {
       runs++
       await registers()
         .insertOne({ _id: key }, { session })
         .catch(() => {})
     })
-    await expect(swallowing).rejects.toMatchObject({ outcome: 'none', message: expect.stringContaining('rolled') })
+    await expect(abortedTransaction).rejects.toMatchObject({
+      outcome: 'none',
+      message: expect.stringContaining('rolled'),
+    })
+
     expect(runs).toBe(2)
   })
 
-  it.each(['returns', 'throws'])('a write never lands after the work %s, even with one connection', async (ending) => {
-    const db = h.connect({ maxPoolSize: 1 })
-    const key = uniqueName()
-    const outcomes: Promise<unknown>[] = []
-    const writeOn = async (session: ClientSession, branch: number) => {
-      for (let n = 0; ; n++) await registers(db).insertOne({ _id: `${key} ${branch} ${n}`, key }, { session })
-    }
-    let isCommitted = true
-    await mongodbFence(db)
-      .transaction(makeGrant(key, 1), async (session) => {
-        for (const branch of [1, 2, 3]) outcomes.push(writeOn(session, branch).catch((error) => error))
-        if (ending === 'throws') throw new Error('another branch has failed')
-      })
-      .catch(() => {
-        isCommitted = false
-      })
-    const landed = await registers().countDocuments({ key })
-    for (const outcome of await Promise.all(outcomes)) expect(outcome).toBeInstanceOf(Error)
-    expect(await registers().countDocuments({ key })).toBe(isCommitted ? landed : 0)
+  it.each(['returns', 'throws'])(
+    'if the work %s without awaiting its writes, none is stored after the transaction has ended',
+    async (ending) => {
+      // With one connection, the commit or abort runs between the writes of the branches.
+      const db = fixture.connect({ maxPoolSize: 1 })
+      const key = uniqueName()
+      const branchErrors: Promise<unknown>[] = []
+      const writeUntilRejected = async (session: ClientSession, branch: number) => {
+        for (let n = 0; ; n++) await registers(db).insertOne({ _id: `${key} ${branch} ${n}`, key }, { session })
+      }
+
+      let isCommitted = true
+      await mongodbFence(db)
+        .transaction(makeGrant(key, 1), async (session) => {
+          for (const branch of [1, 2, 3]) branchErrors.push(writeUntilRejected(session, branch).catch((error) => error))
+          if (ending === 'throws') throw new Error('another branch has failed')
+        })
+        .catch(() => {
+          isCommitted = false
+        })
+      const countAtEnd = await registers().countDocuments({ key })
+
+      for (const error of await Promise.all(branchErrors)) expect(error).toBeInstanceOf(Error)
+      expect(await registers().countDocuments({ key })).toBe(isCommitted ? countAtEnd : 0)
+    },
+  )
+
+  it('fence.transaction rejects if the work ends the transaction itself', async () => {
+    const transaction = mongodbFence(fixture.db).transaction(makeGrant(uniqueName(), 1), (session) =>
+      session.abortTransaction(),
+    )
+
+    await expect(transaction).rejects.toThrow('ended the fenced transaction itself')
   })
 
-  it('work that ends the transaction itself is reported', async () => {
-    const ending = mongodbFence(h.db).transaction(makeGrant(uniqueName(), 1), (session) => session.abortTransaction())
-    await expect(ending).rejects.toThrow('ended the fenced transaction itself')
-  })
-
-  it('a commit is repeated if the driver has used up its attempts, and reports a network error without a label', async () => {
+  it('a commit is retried after the driver has given up with a network error that has no error label', async () => {
     const appName = uniqueName()
     const failCommands = ['commitTransaction']
     let runs = 0
-    const committing = mongodbFence(h.connect({ appName, maxAdaptiveRetries: 0 })).transaction(
+
+    // The connection is lost twice: during the commit, and during the driver's only retry.
+    const transaction = mongodbFence(fixture.connect({ appName, maxAdaptiveRetries: 0 })).transaction(
       makeGrant(uniqueName(), 1),
       async () => {
-        h.defer(await failCommand(h.server, { times: 2 }, { appName, failCommands, closeConnection: true }))
+        fixture.defer(await failCommand(fixture.server, { times: 2 }, { appName, failCommands, closeConnection: true }))
         return ++runs
       },
     )
-    expect(await committing).toBe(1)
+
+    expect(await transaction).toBe(1)
   })
 
-  it('the check and the commit are repeated after lost connections, and the work runs once', async () => {
+  it('after lost connections, the token check and the commit are retried, but the work runs once', async () => {
     const appName = uniqueName()
-    const fence = mongodbFence(h.connect({ appName }))
-    const lose = (command: string, times: number) =>
-      failCommand(h.server, { times }, { appName, failCommands: [command], closeConnection: true })
+    const fence = mongodbFence(fixture.connect({ appName }))
+    const dropConnectionOn = (command: string, times: number) =>
+      failCommand(fixture.server, { times }, { appName, failCommands: [command], closeConnection: true })
     let runs = 0
-    h.defer(await lose('findAndModify', 1))
+
+    fixture.defer(await dropConnectionOn('findAndModify', 1)) // the token check
     expect(await fence.transaction(makeGrant(uniqueName(), 1), () => ++runs)).toBe(1)
-    await lose('commitTransaction', 5)
+
+    await dropConnectionOn('commitTransaction', 5)
     expect(await fence.transaction(makeGrant(uniqueName(), 1), () => ++runs)).toBe(2)
   })
 
-  it('a commit is repeated after a write concern timeout, and a late write stays out', async () => {
-    const [appName, key] = [uniqueName(), uniqueName()]
-    const db = h.connect({ appName, monitorCommands: true })
-    const writeConcernError = { code: 64, errmsg: 'waiting for replication timed out' }
-    h.defer(
-      await failCommand(h.server, { times: 2 }, { appName, failCommands: ['commitTransaction'], writeConcernError }),
+  it('a commit is retried after a write concern timeout, and a write during the retry is rejected', async () => {
+    const appName = uniqueName()
+    const key = uniqueName()
+    const db = fixture.connect({ appName, monitorCommands: true })
+    const writeConcernError = { code: WRITE_CONCERN_TIMEOUT, errmsg: 'waiting for replication timed out' }
+    fixture.defer(
+      await failCommand(
+        fixture.server,
+        { times: 2 },
+        { appName, failCommands: ['commitTransaction'], writeConcernError },
+      ),
     )
-    let late: Promise<unknown> | undefined
+
+    // After the first commit, the driver considers the transaction ended, and would send a write outside it.
+    let lateWriteError: Promise<unknown> | undefined
     await mongodbFence(db).transaction(makeGrant(key, 1), async (session) => {
-      await set(key, 'in time', session, db)
+      await setValue(key, 'in time', session, db)
       let commits = 0
       db.client.on('commandStarted', ({ commandName }) => {
-        if (commandName === 'commitTransaction' && ++commits === 2) late = set(key, 'late', session, db).catch(Object)
+        if (commandName === 'commitTransaction' && ++commits === 2)
+          lateWriteError = setValue(key, 'late', session, db).catch(Object)
       })
     })
-    expect(await late).toBeInstanceOf(Error)
-    expect(await storedValue(key)).toBe('in time')
+
+    expect(await lateWriteError).toBeInstanceOf(Error)
+    expect(await readValue(key)).toBe('in time')
   })
 
   it('concurrent fenced transactions commit after their database was dropped, and run their work once', async () => {
-    const db = h.db.client.db(uniqueName())
+    const db = fixture.db.client.db(uniqueName())
     const fence = mongodbFence(db)
-    for (const _ of ['before', 'after']) {
+
+    // If the transactions recreated the fence's collection themselves, they would conflict at commit.
+    for (const _ of ['before the drop', 'after the drop']) {
       let runs = 0
-      const meet = () => {
+      const waitUntilAllAreOpen = () => {
         runs++
         return waitUntil('three open transactions', () => runs === 3)
       }
-      await Promise.all(['a', 'b', 'c'].map((key) => fence.transaction(makeGrant(key, 1), meet)))
+      await Promise.all(['a', 'b', 'c'].map((key) => fence.transaction(makeGrant(key, 1), waitUntilAllAreOpen)))
       expect(runs).toBe(3)
+
       await db.dropDatabase()
     }
   })
 
-  it('admit rejects a session without a transaction, a session of another client, and what is no session', async () => {
-    const [fence, grant] = [mongodbFence(h.db), makeGrant(uniqueName(), 1)]
-    await h.db.client.withSession(async (session) => {
+  it("admit rejects a session without a transaction, a Db, and another client's session", async () => {
+    const fence = mongodbFence(fixture.db)
+    const grant = makeGrant(uniqueName(), 1)
+
+    await fixture.db.client.withSession(async (session) => {
       await expect(fence.admit(session, grant)).rejects.toThrow('with an open transaction')
     })
-    await expect(fence.admit(h.db as never, grant)).rejects.toMatchObject({ option: 'session' })
-    await expect(inOwn((session) => mongodbFence(h.connect()).admit(session, grant))).rejects.toThrow(
-      'of the same client',
-    )
+    await expect(fence.admit(fixture.db as never, grant)).rejects.toMatchObject({ option: 'session' })
+    await expect(
+      inDriverTransaction((session) => mongodbFence(fixture.connect()).admit(session, grant)),
+    ).rejects.toThrow('of the same client')
   })
 
-  it('admit stores the token under `resource`', async () => {
-    const [fence, resource] = [mongodbFence(h.db), uniqueName()]
-    await inOwn((session) => fence.admit(session, makeGrant(uniqueName(), 2), { resource }))
-    await expect(inOwn((session) => fence.admit(session, makeGrant(uniqueName(), 1), { resource }))).rejects.toThrow(
-      resource,
-    )
+  it('admit with the `resource` option rejects a lower token, even if it belongs to another key', async () => {
+    const fence = mongodbFence(fixture.db)
+    const resource = uniqueName()
+    await inDriverTransaction((session) => fence.admit(session, makeGrant(uniqueName(), 2), { resource }))
+
+    await expect(
+      inDriverTransaction((session) => fence.admit(session, makeGrant(uniqueName(), 1), { resource })),
+    ).rejects.toThrow(resource)
   })
 
-  it('a client with w: 0, secondary reads and wrapped numbers is fenced too', async () => {
-    const db = h.connect({ w: 0, readPreference: 'secondary', promoteValues: false, promoteLongs: false })
-    const [fence, key] = [mongodbFence(db), uniqueName()]
-    await fence.transaction(makeGrant(key, 2 ** 52), (session) => set(key, 'new', session, db))
-    await fence.transaction(makeGrant(key, 2 ** 52))
-    await expect(fence.transaction(makeGrant(key, 2 ** 52 - 1))).rejects.toThrow(StaleTokenError)
-    expect(await storedValue(key)).toBe('new')
+  it('a stale token is rejected on a client with w: 0, secondary reads and BSON wrappers for numbers', async () => {
+    const db = fixture.connect({ w: 0, readPreference: 'secondary', promoteValues: false, promoteLongs: false })
+    const fence = mongodbFence(db)
+    const key = uniqueName()
+    const largeToken = 2 ** 52
+
+    await fence.transaction(makeGrant(key, largeToken), (session) => setValue(key, 'new', session, db))
+    await fence.transaction(makeGrant(key, largeToken))
+
+    await expect(fence.transaction(makeGrant(key, largeToken - 1))).rejects.toThrow(StaleTokenError)
+    expect(await readValue(key)).toBe('new')
   })
 
-  it('with transactionAsyncLocalStorage, models join the transaction, and a late write of a model is rejected', async () => {
-    const { odm, connection, open } = h.createMongoose({ transactionAsyncLocalStorage: true })
+  it('with transactionAsyncLocalStorage, models join the transaction, and cannot write after it', async () => {
+    const { mongoose, connection, open } = fixture.createMongoose({ transactionAsyncLocalStorage: true })
     const fence = mongodbFence(connection)
-    const Note = odm.model(uniqueName(), new Schema({ text: String, fence: Number }))
+    const Note = mongoose.model(uniqueName(), new Schema({ text: String, fence: Number }))
+    // The first transaction starts while the connection is still opening.
     await Promise.all([open(), fence.transaction(makeGrant(uniqueName(), 1)), Note.init()])
     const { _id } = await Note.create({ text: 'first' })
     const grant = makeGrant(uniqueName(), 1)
-    const ended = deferred()
-    let late: Promise<unknown> | undefined
-    const failing = fence.transaction(grant, async () => {
+
+    const transactionEnded = deferred()
+    let lateWrite: Promise<unknown> | undefined
+    const failingTransaction = fence.transaction(grant, async () => {
       await Note.create({ text: 'rolled back' })
       expect(await fence.updateOne(Note, grant, { _id }, { text: 'rolled back' })).toBe('written')
-      late = ended.promise.then(() => Note.create({ text: 'late' }))
-      throw new Error('mine')
+      lateWrite = transactionEnded.promise.then(() => Note.create({ text: 'late' }))
+      throw new Error('the work failed')
     })
-    await expect(failing).rejects.toThrow('mine')
-    ended.resolve()
-    await expect(late).rejects.toThrow(/session/)
+    await expect(failingTransaction).rejects.toThrow('the work failed')
+    transactionEnded.resolve()
+
+    await expect(lateWrite).rejects.toThrow(/session/)
     expect(await Note.find().lean()).toMatchObject([{ text: 'first' }])
   })
 }

@@ -1,4 +1,5 @@
-// The MongoDB fence on a replica set of one member.
+// The MongoDB fence on a one-member replica set: the shared tests of fenced transactions, installation, waiting for
+// another holder, failed commits and `fence.updateOne`.
 import type { ClientSession } from 'mongodb'
 import { Mongoose, Schema } from 'mongoose'
 import { describe, expect, it } from 'vitest'
@@ -14,190 +15,265 @@ import { failCommand, makeGrant, mongodbFixtureForSuite, stringIdCollection, uni
 import { defineFenceTests } from './cases.js'
 import { defineUpdateOneTests } from './update-one-cases.js'
 
-const h = mongodbFixtureForSuite()
+// MongoDB's error codes
+const UNAUTHORIZED = 13
+const MAX_TIME_EXPIRED = 50
+const WRITE_CONCERN_TIMEOUT = 64
+const WRITE_CONFLICT = 112
 
-describe('fenced transactions', () => defineFenceTests(h))
+const fixture = mongodbFixtureForSuite()
+
+describe('fenced transactions', () => defineFenceTests(fixture))
 
 it('install creates the collection only if it is missing', async () => {
-  const [db, collection] = [h.connect({ monitorCommands: true }), uniqueName()]
-  let creations = 0
-  db.client.on('commandStarted', ({ commandName }) => commandName === 'create' && creations++)
+  const db = fixture.connect({ monitorCommands: true })
+  const collection = uniqueName()
+  let createCommands = 0
+  db.client.on('commandStarted', ({ commandName }) => commandName === 'create' && createCommands++)
+
   await mongodbFence(db, { collection }).install()
   await mongodbFence(db, { collection }).install()
-  expect(creations).toBe(1)
+
+  expect(createCommands).toBe(1)
 })
 
-it('install rejects if the creation of the collection is denied', async () => {
+it('install rejects if the database user may not create the collection', async () => {
   const appName = uniqueName()
-  h.defer(await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['create'], errorCode: 13 }))
-  const fence = mongodbFence(h.connect({ appName }), { collection: uniqueName() })
-  await expect(fence.install()).rejects.toMatchObject({ cause: { code: 13 } })
+  fixture.defer(
+    await failCommand(fixture.server, 'alwaysOn', { appName, failCommands: ['create'], errorCode: UNAUTHORIZED }),
+  )
+  const fence = mongodbFence(fixture.connect({ appName }), { collection: uniqueName() })
+
+  await expect(fence.install()).rejects.toMatchObject({ cause: { code: UNAUTHORIZED } })
 })
 
-it('a wait is not reported after it has ended with an admission', async () => {
-  const [appName, collection, grant] = [uniqueName(), uniqueName(), makeGrant(uniqueName(), 1)]
-  const [db, clock, events] = [h.connect({ appName }), new VirtualClock(), [] as FenceEvent[]]
+it('a write conflict causes no fence-blocked event if the retry is admitted', async () => {
+  const appName = uniqueName()
+  const collection = uniqueName()
+  const grant = makeGrant(uniqueName(), 1)
+  const db = fixture.connect({ appName })
+  const clock = new VirtualClock()
+  const events: FenceEvent[] = []
   await mongodbFence(db, { collection }).transaction(grant)
-  const admissions = new FenceChecker(new MongodbDriver(db, collection, clock), {
+  const checker = new FenceChecker(new MongodbDriver(db, collection, clock), {
     onEvent: (event) => events.push(event),
   })
   const admit = () =>
     db.client.withSession((session) => {
       session.startTransaction()
-      return admissions.admit(db as never, session as never, grant.key, grant)
+      return checker.admit(db as never, session as never, grant.key, grant)
     })
-  h.defer(await failCommand(h.server, { times: 1 }, { appName, failCommands: ['findAndModify'], errorCode: 112 }))
+
+  // The conflict starts a wait, which the admission must end.
+  fixture.defer(
+    await failCommand(
+      fixture.server,
+      { times: 1 },
+      { appName, failCommands: ['findAndModify'], errorCode: WRITE_CONFLICT },
+    ),
+  )
   await expect(admit()).rejects.toMatchObject({ codeName: 'WriteConflict' })
-  expect(await admit()).toBe('same')
+  expect(await admit()).toBe('same') // the fence already had this token
+
   await clock.advance(60_000)
   expect(events).toEqual([])
 })
 
-it('a frozen holder is reported to both kinds of waiter, until the server ends its transaction', async () => {
+it('transaction and admit report fence-blocked behind a frozen holder, and finish once it is aborted', async () => {
   const key = uniqueName()
   const events: FenceEvent[] = []
-  const fenceOf = () => mongodbFence(h.db, { onEvent: (event) => events.push(event) })
-  await fenceOf().transaction(makeGrant(key, 1))
+  const createReportingFence = () => mongodbFence(fixture.db, { onEvent: (event) => events.push(event) })
+  await createReportingFence().transaction(makeGrant(key, 1))
+
+  // The frozen holder keeps its transaction open until two callers with the next token have finished.
   let waiters: Promise<unknown> | undefined
-  const frozen = mongodbFence(h.db).transaction(makeGrant(key, 1), async (session) => {
-    const [opening, joining] = [fenceOf(), fenceOf()]
-    const admit = (own: ClientSession) => own.withTransaction(() => joining.admit(own, makeGrant(key, 2)))
-    waiters = Promise.all([opening.transaction(makeGrant(key, 2)), h.db.client.withSession(admit)])
+  const frozenTransaction = mongodbFence(fixture.db).transaction(makeGrant(key, 1), async (frozenSession) => {
+    const transactionFence = createReportingFence()
+    const admitFence = createReportingFence()
+    const admit = (session: ClientSession) =>
+      session.withTransaction(() => admitFence.admit(session, makeGrant(key, 2)))
+    waiters = Promise.all([transactionFence.transaction(makeGrant(key, 2)), fixture.db.client.withSession(admit)])
     await waitUntil('both reports', () => events.length >= 2, 60_000)
-    // The server's limit applies only to new transactions, so the test does what its reaper would do.
-    await h.server.adminCommand({ killSessions: [session.id] })
+
+    // Lowering transactionLifetimeLimitSeconds would affect only new transactions, so the test aborts this one itself.
+    await fixture.server.adminCommand({ killSessions: [frozenSession.id] })
     await waiters
   })
-  await expect(frozen).rejects.toMatchObject({ outcome: 'none' })
+
+  await expect(frozenTransaction).rejects.toMatchObject({ outcome: 'none' })
   const advice = expect.stringContaining('transactionLifetimeLimitSeconds')
   for (const event of events) expect(event).toMatchObject({ type: 'fence-blocked', key, advice })
 })
 
-it("a new holder's waiting transactions use at most two connections", async () => {
-  const [key, clock, db] = [uniqueName(), new VirtualClock(), h.connect({ monitorCommands: true })]
+it('ten transactions of a new holder use at most two connections while they wait for the old holder', async () => {
+  const key = uniqueName()
+  const clock = new VirtualClock()
+  const db = fixture.connect({ monitorCommands: true })
   const fence = mongodbFence(db, { [RESPONSE_CLOCK_OPTION]: clock, onEvent() {} } as object)
   await fence.transaction(makeGrant(key, 1))
-  const seen = { inUse: 0, most: 0, checks: 0 }
-  db.client.on('connectionCheckedOut', () => (seen.most = Math.max(seen.most, ++seen.inUse)))
-  db.client.on('connectionCheckedIn', () => seen.inUse--)
-  db.client.on('commandStarted', ({ commandName }) => commandName === 'findAndModify' && seen.checks++)
-  let waiting: Promise<unknown>[] = []
-  await mongodbFence(h.db).transaction(makeGrant(key, 1), async () => {
-    waiting = Array.from({ length: 10 }, () => fence.transaction(makeGrant(key, 2)))
+
+  let connectionsInUse = 0
+  let maxConnectionsInUse = 0
+  let tokenChecks = 0
+  db.client.on('connectionCheckedOut', () => (maxConnectionsInUse = Math.max(maxConnectionsInUse, ++connectionsInUse)))
+  db.client.on('connectionCheckedIn', () => connectionsInUse--)
+  db.client.on('commandStarted', ({ commandName }) => commandName === 'findAndModify' && tokenChecks++)
+
+  // One transaction checks the token for all ten. In case that check hangs, a second one starts after three seconds,
+  // but no more may follow.
+  let waitingTransactions: Promise<unknown>[] = []
+  await mongodbFence(fixture.db).transaction(makeGrant(key, 1), async () => {
+    waitingTransactions = Array.from({ length: 10 }, () => fence.transaction(makeGrant(key, 2)))
     await clock.advance(30_000)
-    await waitUntil('repeated checks', () => seen.checks >= 4, 60_000)
-    expect(seen.most).toBeLessThanOrEqual(2)
+    await waitUntil('repeated checks', () => tokenChecks >= 4, 60_000)
+
+    expect(maxConnectionsInUse).toBeLessThanOrEqual(2)
   })
-  await Promise.all(waiting)
+  await Promise.all(waitingTransactions)
 })
 
 it.each([
-  ['two minutes have passed', { writeConcernError: { code: 64, errmsg: 'timed out' } }, 3],
-  ['its maxTimeMS has expired', { errorCode: 50 }, 1],
-])('a commit is not repeated once %s, and has an unknown outcome', async (_, failure, attempts) => {
+  ['two minutes have passed', { writeConcernError: { code: WRITE_CONCERN_TIMEOUT, errmsg: 'timed out' } }, 3],
+  ['its maxTimeMS has expired', { errorCode: MAX_TIME_EXPIRED }, 1],
+])('a failing commit is not retried once %s, and has an unknown outcome', async (_, fault, expectedCommits) => {
   const appName = uniqueName()
-  const db = h.connect({ appName, monitorCommands: true })
+  const db = fixture.connect({ appName, monitorCommands: true })
   let commits = 0
   db.client.on('commandStarted', ({ commandName }) => commandName === 'commitTransaction' && commits++)
+  // On this clock, each commit takes 50 seconds, so the third ends after the limit of two minutes.
   const driver = new MongodbDriver(db, uniqueName(), { ...systemClock, monoMs: () => 50_000 * commits })
-  h.defer(await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['commitTransaction'], ...failure }))
-  const committing = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
-  await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
-  expect(commits).toBe(attempts)
-})
-
-it('a commit has an unknown outcome if the client is closed before it is repeated', async () => {
-  const appName = uniqueName()
-  const db = h.connect({ appName })
-  const writeConcernError = { code: 64, errmsg: 'timed out' }
-  h.defer(
-    await failCommand(h.server, { times: 1 }, { appName, failCommands: ['commitTransaction'], writeConcernError }),
+  fixture.defer(
+    await failCommand(fixture.server, 'alwaysOn', { appName, failCommands: ['commitTransaction'], ...fault }),
   )
-  // The only timer is the pause before the repetition.
-  const setTimer: typeof systemClock.setTimer = (_, repeat) =>
-    systemClock.setTimer(0, () => db.client.close().then(repeat))
-  const driver = new MongodbDriver(db, uniqueName(), { ...systemClock, setTimer })
-  const committing = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
-  await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
+
+  const transaction = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
+
+  await expect(transaction).rejects.toMatchObject({ outcome: 'unknown' })
+  expect(commits).toBe(expectedCommits)
 })
 
-it("the Db of a Mongoose connection is rejected, because models would write outside the fence's transaction", async () => {
-  const { connection, open } = h.createMongoose()
+it('a failed commit has an unknown outcome if the client is closed before the retry', async () => {
+  const appName = uniqueName()
+  const db = fixture.connect({ appName })
+  const writeConcernError = { code: WRITE_CONCERN_TIMEOUT, errmsg: 'timed out' }
+  fixture.defer(
+    await failCommand(
+      fixture.server,
+      { times: 1 },
+      { appName, failCommands: ['commitTransaction'], writeConcernError },
+    ),
+  )
+  // The only timer is the pause before the retry, so this closes the client during that pause.
+  const setTimer: typeof systemClock.setTimer = (_, retry) =>
+    systemClock.setTimer(0, () => db.client.close().then(retry))
+  const driver = new MongodbDriver(db, uniqueName(), { ...systemClock, setTimer })
+
+  const transaction = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
+
+  await expect(transaction).rejects.toMatchObject({ outcome: 'unknown' })
+})
+
+it("a Mongoose connection's Db is rejected, because models would write outside the fenced transaction", async () => {
+  const { connection, open } = fixture.createMongoose()
   await open()
+
   expect(() => mongodbFence(connection.db as never)).toThrow('pass mongoose.connection')
 })
 
-describe('the forms of updateOne', () => defineUpdateOneTests(new Mongoose(), () => h.server.url))
+describe('fence.updateOne with each kind of filter and update', () =>
+  defineUpdateOneTests(new Mongoose(), () => fixture.server.url))
 
-describe('updateOne', () => {
-  const [old, next] = [makeGrant('prices', 2 ** 51), makeGrant('prices', 2 ** 51 + 1)]
+describe('fence.updateOne', () => {
+  // Real tokens are timestamps in microseconds, which are about this large.
+  const oldGrant = makeGrant('prices', 2 ** 51)
+  const newGrant = makeGrant('prices', 2 ** 51 + 1)
 
   it.each([{}, { w: 0, readPreference: 'secondary', promoteValues: false, ignoreUndefined: true }] as const)(
-    'writes a document without the field, rejects a lower token, and says why nothing matched, with the options %o',
-    async (options) => {
-      const name = uniqueName()
-      await stringIdCollection(h.db, name).insertOne({ _id: 'a', state: 'open' })
-      const db = h.connect(options)
-      const update = (grant = next, filter: object = { _id: 'a' }, change: object = { $set: { state: 'paid' } }) =>
-        mongodbFence(db).updateOne(db.collection(name), grant, filter, change)
+    'writes a document that has no token yet, rejects a lower token, and says why nothing matched, on a client with %o',
+    async (clientOptions) => {
+      const collection = uniqueName()
+      await stringIdCollection(fixture.db, collection).insertOne({ _id: 'a', state: 'open' })
+      const db = fixture.connect(clientOptions)
+      const update = (grant = newGrant, filter: object = { _id: 'a' }, change: object = { $set: { state: 'paid' } }) =>
+        mongodbFence(db).updateOne(db.collection(collection), grant, filter, change)
+
       expect(await update()).toBe('written')
       expect(await update()).toBe('written') // although nothing has changed
-      await expect(update(old)).rejects.toMatchObject({ code: 'STALE_TOKEN', admitted: next.token })
-      await expect(update(old, { _id: 'a', state: 'open' })).rejects.toThrow(StaleTokenError)
-      await expect(update(old, { state: 'paid' }, [{ $set: { state: 'x' } }])).rejects.toThrow(StaleTokenError)
-      expect(await update(next, { _id: 'a', state: 'open' })).toBe('not matched')
-      expect(await update(next, { _id: 'b' })).toBe('no such row')
-      expect(await update(next, { _id: 'a' }, [{ $project: { was: '$state' } }])).toBe('written')
-      await expect(update(next, { _id: undefined })).rejects.toMatchObject({ option: 'filter' })
-      expect(await stringIdCollection(h.db, name).find().toArray()).toEqual([
-        { _id: 'a', was: 'paid', fence: next.token },
+
+      // A lower token is stale even if the filter no longer matches, or has no `_id`.
+      await expect(update(oldGrant)).rejects.toMatchObject({ code: 'STALE_TOKEN', admitted: newGrant.token })
+      await expect(update(oldGrant, { _id: 'a', state: 'open' })).rejects.toThrow(StaleTokenError)
+      await expect(update(oldGrant, { state: 'paid' }, [{ $set: { state: 'x' } }])).rejects.toThrow(StaleTokenError)
+
+      expect(await update(newGrant, { _id: 'a', state: 'open' })).toBe('not matched')
+      expect(await update(newGrant, { _id: 'b' })).toBe('no such row')
+
+      // The token must survive a pipeline that drops all other fields.
+      expect(await update(newGrant, { _id: 'a' }, [{ $project: { was: '$state' } }])).toBe('written')
+      // With `ignoreUndefined`, this filter would match any document.
+      await expect(update(newGrant, { _id: undefined })).rejects.toMatchObject({ option: 'filter' })
+
+      expect(await stringIdCollection(fixture.db, collection).find().toArray()).toEqual([
+        { _id: 'a', was: 'paid', fence: newGrant.token },
       ])
     },
   )
 
   it.each([Number, BigInt])(
-    'fences a Mongoose model whose hidden field is a %o, under sanitizeFilter',
+    'rejects a stale write to a Mongoose model whose token field is a hidden %o, with sanitizeFilter on',
     async (type) => {
-      const { odm, connection, open } = h.createMongoose({ sanitizeFilter: true, strictQuery: true })
+      const { mongoose, connection, open } = fixture.createMongoose({ sanitizeFilter: true, strictQuery: true })
       await open()
-      const Price = odm.model(uniqueName(), new Schema({ cents: Number, token: { type, select: false } }))
+      const Price = mongoose.model(uniqueName(), new Schema({ cents: Number, token: { type, select: false } }))
       const { id } = await Price.create({ cents: 1 })
-      const update = (grant: typeof old, change: object) =>
+      const update = (grant: typeof oldGrant, change: object) =>
         mongodbFence(connection).updateOne(Price, grant, { _id: id }, change, { field: 'token' })
-      expect(await update(old, { cents: 2 })).toBe('written')
-      expect(await update(next, { cents: 2, token: old.token })).toBe('written') // a copy of the document as it was read
-      await expect(update(old, { cents: 4 })).rejects.toThrow(StaleTokenError)
-      expect(await update(next, [{ $set: { cents: 3 } }])).toBe('written')
-      await expect(update(old, { $set: { cents: 4 } })).rejects.toThrow(StaleTokenError)
+      expect(await update(oldGrant, { cents: 2 })).toBe('written')
+
+      // A copy of the document as it was read includes the old token, which must not replace the new one.
+      expect(await update(newGrant, { cents: 2, token: oldGrant.token })).toBe('written')
+      await expect(update(oldGrant, { cents: 4 })).rejects.toThrow(StaleTokenError)
+
+      expect(await update(newGrant, [{ $set: { cents: 3 } }])).toBe('written')
+      await expect(update(oldGrant, { $set: { cents: 4 } })).rejects.toThrow(StaleTokenError)
+
       expect(await Price.findById(id)).toMatchObject({ cents: 3 })
     },
   )
 
-  it('joins a transaction through `session`', async () => {
-    const [fence, prices] = [mongodbFence(h.db), stringIdCollection(h.db, uniqueName())]
+  it("with the `session` option, sees its transaction's writes and is rolled back with it", async () => {
+    const fence = mongodbFence(fixture.db)
+    const prices = stringIdCollection(fixture.db, uniqueName())
     await prices.insertOne({ _id: 'a' })
-    const failing = fence.transaction(makeGrant(uniqueName(), 1), async (session) => {
-      await fence.updateOne(prices, next, { _id: 'a' }, { $set: { cents: 1 } }, { session })
-      await fence.updateOne(prices, old, { _id: 'a' }, { $set: { cents: 2 } }, { session })
+
+    const failingTransaction = fence.transaction(makeGrant(uniqueName(), 1), async (session) => {
+      await fence.updateOne(prices, newGrant, { _id: 'a' }, { $set: { cents: 1 } }, { session })
+      await fence.updateOne(prices, oldGrant, { _id: 'a' }, { $set: { cents: 2 } }, { session })
     })
-    await expect(failing).rejects.toThrow(StaleTokenError)
+
+    await expect(failingTransaction).rejects.toThrow(StaleTokenError)
     expect(await prices.findOne()).toEqual({ _id: 'a' })
   })
 
-  it('rejects a model that would drop the token, an upsert, and a document instead of its model', async () => {
-    const { odm, connection } = h.createMongoose()
+  it('rejects a model that could lose the token, an upsert, and a document or query as the target', async () => {
+    const { mongoose, connection } = fixture.createMongoose()
     const fence = mongodbFence(connection)
-    const modelOf = (fields: object) =>
-      odm.model(uniqueName(), new Schema(fields, { autoCreate: false, autoIndex: false }))
+    const createModel = (fields: object) =>
+      mongoose.model(uniqueName(), new Schema(fields, { autoCreate: false, autoIndex: false }))
+
+    // The token's field is missing, has the wrong type, or is immutable.
     for (const fields of [{ cents: Number }, { fence: String }, { fence: { type: Number, immutable: true } }]) {
-      await expect(fence.updateOne(modelOf(fields), old, {}, {})).rejects.toThrow('add { fence: Number }')
+      await expect(fence.updateOne(createModel(fields), oldGrant, {}, {})).rejects.toThrow('add { fence: Number }')
     }
-    await expect(fence.updateOne(modelOf({ fence: { type: Number, default: 0 } }), old, {}, {})).rejects.toThrow(
-      'no default',
-    )
-    const Price = modelOf({ fence: Number })
-    await expect(fence.updateOne(Price, old, {}, {}, { upsert: true } as never)).rejects.toThrow('second document')
-    await expect(fence.updateOne(new Price() as never, old, {}, {})).rejects.toMatchObject({ option: 'collection' })
-    await expect(fence.updateOne(Price.find(), old, {}, {})).rejects.toMatchObject({ option: 'collection' })
+    // `save()` could replace a stored token with the default.
+    const ModelWithDefault = createModel({ fence: { type: Number, default: 0 } })
+    await expect(fence.updateOne(ModelWithDefault, oldGrant, {}, {})).rejects.toThrow('no default')
+
+    const Price = createModel({ fence: Number })
+    await expect(fence.updateOne(Price, oldGrant, {}, {}, { upsert: true } as never)).rejects.toThrow('second document')
+    await expect(fence.updateOne(new Price() as never, oldGrant, {}, {})).rejects.toMatchObject({
+      option: 'collection',
+    })
+    await expect(fence.updateOne(Price.find(), oldGrant, {}, {})).rejects.toMatchObject({ option: 'collection' })
   })
 })

@@ -1,4 +1,5 @@
-// Checks the row of Mongoose in the table "Writes after a rollback" of docs/guides/orms.md.
+// Checks the Mongoose row of the table "Writes after a rollback" in docs/guides/orms.md. One branch of a `Promise.all`
+// fails a transaction, while a second keeps writing during the rollback, and a third writes after it.
 import { Schema } from 'mongoose'
 import { expect, it } from 'vitest'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
@@ -6,29 +7,33 @@ import { replicaSetUrl } from '../../../servers/mongodb.js'
 import { observeLateWrite, readLateWriteTable } from '../../shared/sql/late-table.js'
 import { makeGrant, mongodbFixtureForSuite, uniqueName } from '../harness.js'
 
-const h = mongodbFixtureForSuite()
-const cell = readLateWriteTable().get('Mongoose')?.branch
+const fixture = mongodbFixtureForSuite()
+const documentedOutcome = readLateWriteTable().get('Mongoose')?.branch
 
 it.each([false, true])(
-  `Mongoose ${cell} a write of a branch that outlives the transaction, with transactionAsyncLocalStorage: %s`,
+  `Mongoose ${documentedOutcome} a write that outlives its transaction, with transactionAsyncLocalStorage: %s`,
   async (transactionAsyncLocalStorage) => {
-    const { odm, connection } = h.createMongoose({ transactionAsyncLocalStorage })
+    const { mongoose, connection } = fixture.createMongoose({ transactionAsyncLocalStorage })
     // With one connection, the abort runs between two writes of the branch.
-    await odm.connect(replicaSetUrl([h.server]), { maxPoolSize: 1 })
+    await mongoose.connect(replicaSetUrl([fixture.server]), { maxPoolSize: 1 })
     const fence = mongodbFence(connection)
-    const Note = odm.model(uniqueName(), new Schema({}))
+    const Note = mongoose.model(uniqueName(), new Schema({}))
     await Promise.all([fence.install(), Note.init()])
+
     const failure = new Error('another branch has failed')
-    let [during, after] = [Promise.resolve<unknown>(undefined), Promise.resolve<unknown>(undefined)]
-    const running: Promise<unknown> = connection.transaction(async (session) => {
+    let writesDuringRollback = Promise.resolve<unknown>(undefined)
+    let writeAfterRollback = Promise.resolve<unknown>(undefined)
+    const transaction: Promise<unknown> = connection.transaction(async (session) => {
       await fence.admit(session, makeGrant(uniqueName(), 1))
       const write = () => Note.create([{}], transactionAsyncLocalStorage ? {} : { session })
-      during = write().then(write).then(write)
-      after = running.catch(write)
-      return Promise.all([during, after, Promise.reject(failure)])
+      writesDuringRollback = write().then(write).then(write)
+      writeAfterRollback = transaction.catch(write)
+      return Promise.all([writesDuringRollback, writeAfterRollback, Promise.reject(failure)])
     })
-    await expect(running).rejects.toBe(failure)
+    await expect(transaction).rejects.toBe(failure)
+
     const isStored = async () => (await Note.countDocuments()) > 0
-    expect([await observeLateWrite(during, isStored), await observeLateWrite(after, isStored)]).toEqual([cell, cell])
+    expect(await observeLateWrite(writesDuringRollback, isStored)).toBe(documentedOutcome)
+    expect(await observeLateWrite(writeAfterRollback, isStored)).toBe(documentedOutcome)
   },
 )

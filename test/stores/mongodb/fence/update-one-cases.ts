@@ -1,16 +1,22 @@
-// `fence.updateOne` beside the plain `updateOne` of the driver and of Mongoose, for each form of filter and update.
+// `fence.updateOne` rewrites the filter and the update to add the fencing token, and must change nothing else. Each
+// case updates one order with the plain `updateOne` of the driver or Mongoose, and an identical order through the
+// fence, and compares the two.
 import type { Mongoose, Query, SchemaOptions } from 'mongoose'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/index.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { makeGrant, uniqueName } from '../harness.js'
 
-const [older, newer] = [makeGrant('orders', 2 ** 51), makeGrant('orders', 2 ** 51 + 1)]
-const paid = () => ({ $set: { status: 'paid' } })
-/** A request body with the names that a spread document has. */
-const BODY = { $__: { strictMode: true }, _doc: { status: 'refunded', count: 9 } }
+// Real tokens are timestamps in microseconds, which are about this large.
+const olderGrant = makeGrant('orders', 2 ** 51)
+const newerGrant = makeGrant('orders', 2 ** 51 + 1)
 
-const STORED = {
+const setPaid = () => ({ $set: { status: 'paid' } })
+
+/** Parsed JSON, such as a request body, with the internal properties of a spread Mongoose document (`{ ...order }`). */
+const FAKE_DOCUMENT = { $__: { strictMode: true }, _doc: { status: 'refunded', count: 9 } }
+
+const INITIAL_ORDER = {
   kind: 'Gift',
   status: 'open',
   note: 'urgent',
@@ -23,31 +29,35 @@ const STORED = {
   box: { size: 2 },
   payment: { kind: 'Card' },
   refunds: [{ kind: 'Cash' }, { kind: 'Card' }],
-  fence: older.token,
+  fence: olderGrant.token,
 }
 
-interface Form {
+interface UpdateCase {
+  /** Conditions in addition to the order's `_id`. */
   readonly filter?: object
-  /** `order` is a loaded document whose status was changed to `paid`. */
+  /** `order` is a loaded document whose status was changed to `paid`. Default: `setPaid`. */
   readonly update?: (order: object) => object
   /** The update that the plain call gets instead, where Mongoose would mishandle `update`. */
-  readonly plain?: Form['update']
+  readonly plainUpdate?: UpdateCase['update']
+  /** The projection with which `order` is loaded. */
   readonly select?: string
   readonly arrayFilters?: Record<string, unknown>[]
-  readonly schema?: SchemaOptions
-  /** Further fields of the discriminator `Gift`. */
-  readonly child?: object
+  readonly schemaOptions?: SchemaOptions
+  /** Additional fields of the discriminator `Gift`. */
+  readonly giftFields?: object
+  /** Runs as the schema's `pre('updateOne')` hook. */
   readonly hook?: (query: Query<unknown, unknown>) => unknown
 }
 
-const setting = (path: string) => () => ({ $set: { status: 'paid', [path]: 'new' } })
+/** For a `path` that only a discriminator's schema has. Mongoose drops it unless the filter selects that schema. */
+const setPaidAnd = (path: string) => () => ({ $set: { status: 'paid', [path]: 'new' } })
 
 const spreadAsSet = (order: object) => ({ $set: { ...order } })
 
-const FORMS: Record<string, Form> = {
-  operators: { update: () => ({ ...paid(), $inc: { count: 1 }, $unset: { labels: 1 } }) },
-  'a pipeline': { update: () => [paid()] },
-  'a Map as $set': { update: () => ({ $set: new Map([['status', 'paid']]) }), plain: paid },
+const COMMON_CASES: Record<string, UpdateCase> = {
+  'an update with several operators': { update: () => ({ ...setPaid(), $inc: { count: 1 }, $unset: { labels: 1 } }) },
+  'a pipeline': { update: () => [setPaid()] },
+  'a Map as $set': { update: () => ({ $set: new Map([['status', 'paid']]) }), plainUpdate: setPaid },
   'a document as $set': { update: (order) => ({ $set: order }) },
   'a partly loaded document as $set': { select: 'status', update: (order) => ({ $set: order, $inc: { count: 1 } }) },
   'a document as $set whose nested fields were not loaded': {
@@ -57,53 +67,53 @@ const FORMS: Record<string, Form> = {
   },
   'a filter with $text': { filter: { $text: { $search: 'urgent' } } },
   'a filter with $near': { filter: { place: { $near: [0, 0] } } },
-  'a discriminator': { filter: { kind: 'Gift' }, update: setting('greeting') },
+  'a discriminator': { filter: { kind: 'Gift' }, update: setPaidAnd('greeting') },
   'a discriminator under $in, and its field': { filter: { kind: { $in: ['Gift'] }, 'box.size': 2 } },
-  'an embedded discriminator': { filter: { 'payment.kind': 'Card' }, update: setting('payment.charge') },
+  'an embedded discriminator': { filter: { 'payment.kind': 'Card' }, update: setPaidAnd('payment.charge') },
   'an embedded discriminator under $eq': {
     filter: { 'payment.kind': { $eq: 'Card' } },
-    update: setting('payment.charge'),
+    update: setPaidAnd('payment.charge'),
   },
   'an embedded discriminator under $in': {
     filter: { 'payment.kind': { $in: ['Card'] } },
-    update: setting('payment.charge'),
+    update: setPaidAnd('payment.charge'),
   },
-  'a discriminator in an array': { filter: { 'refunds.kind': 'Card' }, update: setting('refunds.$.charge') },
+  'a discriminator in an array': { filter: { 'refunds.kind': 'Card' }, update: setPaidAnd('refunds.$.charge') },
   'a discriminator under $elemMatch': {
     filter: { refunds: { $elemMatch: { kind: 'Card' } } },
-    update: setting('refunds.$.charge'),
+    update: setPaidAnd('refunds.$.charge'),
   },
   'a discriminator in arrayFilters': {
     arrayFilters: [{ 'one.kind': 'Card' }],
-    update: setting('refunds.$[one].charge'),
+    update: setPaidAnd('refunds.$[one].charge'),
   },
 }
 
-const FORMS_OF_MODELS: Record<string, Form> = {
+const MODEL_ONLY_CASES: Record<string, UpdateCase> = {
   'fields without $set': { update: () => ({ status: 'paid' }) },
-  'a spread document': { update: (order) => ({ ...order }), plain: spreadAsSet },
+  'a spread document': { update: (order) => ({ ...order }), plainUpdate: spreadAsSet },
   'a spread document as $set': { update: spreadAsSet },
-  'a spread document with a property that is no field': {
-    schema: { strict: false },
+  'a spread document with a property that is not in the schema': {
+    schemaOptions: { strict: false },
     update: (order) => ({ ...order, _password: 'secret' }),
-    plain: spreadAsSet,
+    plainUpdate: spreadAsSet,
   },
-  'a spread document and further fields': {
+  'a spread document and additional fields': {
     filter: { kind: 'Gift' },
     update: (order) => ({ ...order, count: 5, address: { city: 'Rome' }, greeting: 'new' }),
-    plain: (order) => spreadAsSet(Object.assign(order, { count: 5, address: { city: 'Rome' }, greeting: 'new' })),
+    plainUpdate: (order) => spreadAsSet(Object.assign(order, { count: 5, address: { city: 'Rome' }, greeting: 'new' })),
   },
   'defaults before a spread document': { update: (order) => ({ $set: { status: 'draft', count: 0, ...order } }) },
   'a document as $set whose object was emptied': {
     update: (order) => ({ $set: Object.assign(order, { delivery: {} }) }),
-    plain: () => ({ status: 'paid', delivery: {} }),
+    plainUpdate: () => ({ status: 'paid', delivery: {} }),
   },
   'a document as $set whose untyped object was emptied in place': {
     update: (order) => {
       delete Object(order).extras.ribbon
       return { $set: order }
     },
-    plain: () => ({ status: 'paid', extras: {} }),
+    plainUpdate: () => ({ status: 'paid', extras: {} }),
   },
   'a document as $set whose nested field was changed without being marked': {
     update: (order) => {
@@ -111,33 +121,38 @@ const FORMS_OF_MODELS: Record<string, Form> = {
       return { $set: order }
     },
   },
-  'JSON that resembles a document': { update: () => ({ ...BODY, status: 'paid' }), plain: paid },
-  'such JSON as $set': { update: () => ({ $set: { ...BODY, status: 'paid' } }), plain: paid },
-  'such JSON with an array': {
-    update: () => ({ $set: { ...BODY, $__: [], 'address.city': 'Rome' } }),
-    plain: () => ({ 'address.city': 'Rome' }),
+  'JSON that resembles a document': { update: () => ({ ...FAKE_DOCUMENT, status: 'paid' }), plainUpdate: setPaid },
+  'JSON that resembles a document, as $set': {
+    update: () => ({ $set: { ...FAKE_DOCUMENT, status: 'paid' } }),
+    plainUpdate: setPaid,
+  },
+  'JSON that resembles a document, with an array as $__': {
+    update: () => ({ $set: { ...FAKE_DOCUMENT, $__: [], 'address.city': 'Rome' } }),
+    plainUpdate: () => ({ 'address.city': 'Rome' }),
   },
   'a discriminator that cannot store the token': {
-    child: { fence: { type: Number, immutable: true } },
+    giftFields: { fence: { type: Number, immutable: true } },
     filter: { kind: 'Gift', 'box.size': '2', 'payment.kind': 'Card' },
-    update: setting('payment.charge'),
+    update: setPaidAnd('payment.charge'),
   },
 }
 
-export function defineUpdateOneTests(odm: Mongoose, url: () => string): void {
-  const { Schema } = odm
-  const name = uniqueName()
-  const connection = odm.createConnection()
+export function defineUpdateOneTests(mongoose: Mongoose, getUrl: () => string): void {
+  const { Schema } = mongoose
+  const collectionName = uniqueName()
+  const connection = mongoose.createConnection()
   const fence = mongodbFence(connection)
-  const orders = () => connection.getClient().db().collection<{ _id: string }>(name)
+  const orders = () => connection.getClient().db().collection<{ _id: string }>(collectionName)
+
   beforeAll(async () => {
-    await connection.openUri(url())
+    await connection.openUri(getUrl())
+    // `$text` and `$near` need these indexes.
     await orders().createIndexes([{ key: { note: 'text' } }, { key: { place: '2d' } }])
   })
   afterAll(() => connection.close())
 
-  function modelOf({ schema: options, child, hook }: Form) {
-    const payment = () => new Schema({}, { _id: false, discriminatorKey: 'kind' })
+  function createOrderModel({ schemaOptions, giftFields, hook }: UpdateCase) {
+    const paymentSchema = () => new Schema({}, { _id: false, discriminatorKey: 'kind' })
     const fields: object = {
       _id: String,
       status: String,
@@ -148,11 +163,17 @@ export function defineUpdateOneTests(odm: Mongoose, url: () => string): void {
       delivery: { day: String },
       extras: Object,
       labels: { type: Map, of: String },
-      payment: payment(),
-      refunds: [payment()],
+      payment: paymentSchema(),
+      refunds: [paymentSchema()],
       fence: Number,
     }
-    const schema = new Schema(fields, { discriminatorKey: 'kind', autoCreate: false, autoIndex: false, ...options })
+
+    const schema = new Schema(fields, {
+      discriminatorKey: 'kind',
+      autoCreate: false,
+      autoIndex: false,
+      ...schemaOptions,
+    })
     for (const path of ['payment', 'refunds'])
       Object(schema.path(path)).discriminator('Card', new Schema({ charge: String }, { _id: false }))
     if (hook) {
@@ -160,65 +181,80 @@ export function defineUpdateOneTests(odm: Mongoose, url: () => string): void {
         hook(this)
       })
     }
-    const Order = connection.model(uniqueName(), schema, name)
+
+    const Order = connection.model(uniqueName(), schema, collectionName)
     Order.discriminator(
       uniqueName(),
-      new Schema({ _id: String, greeting: String, box: { size: Number }, ...child }),
+      new Schema({ _id: String, greeting: String, box: { size: Number }, ...giftFields }),
       'Gift',
     )
     return Order
   }
 
-  async function newOrder(form: Form, through = 'a model', token = older.token) {
-    const [_id, Order] = [uniqueName(), modelOf(form)]
-    await orders().insertOne({ _id, ...STORED, ...{ fence: token } })
-    const order = Object.assign(await Order.findById(_id, form.select).orFail(), { status: 'paid' })
-    const target = through === 'a model' ? Order : orders()
-    const filter = { _id, ...form.filter }
-    const update = () => (form.update ?? paid)(order)
-    const options = form.arrayFilters ? { arrayFilters: form.arrayFilters } : {}
+  /** Inserts an order, and returns functions that apply the case's update to it and read it back. */
+  async function insertOrder(testCase: UpdateCase, targetKind = 'a model', storedToken = olderGrant.token) {
+    const _id = uniqueName()
+    const Order = createOrderModel(testCase)
+    await orders().insertOne({ _id, ...INITIAL_ORDER, ...{ fence: storedToken } })
+    const order = Object.assign(await Order.findById(_id, testCase.select).orFail(), { status: 'paid' })
+
+    const target = targetKind === 'a model' ? Order : orders()
+    const filter = { _id, ...testCase.filter }
+    const update = () => (testCase.update ?? setPaid)(order)
+    const options = testCase.arrayFilters ? { arrayFilters: testCase.arrayFilters } : {}
     return {
-      plain: () =>
-        Object(target).updateOne(filter, form.plain?.(order) ?? update(), { ...options, updatePipeline: true }),
-      fenced: (grant = newer) => fence.updateOne(target, grant, filter, update(), options),
+      updatePlain: () =>
+        Object(target).updateOne(filter, testCase.plainUpdate?.(order) ?? update(), {
+          ...options,
+          updatePipeline: true,
+        }),
+      updateFenced: (grant = newerGrant) => fence.updateOne(target, grant, filter, update(), options),
       read: () => orders().findOne({ _id }, { projection: { _id: 0 } }),
     }
   }
 
   describe.each([
-    ['a collection', FORMS],
-    ['a model', { ...FORMS, ...FORMS_OF_MODELS }],
-  ])('through %s', (through, forms) => {
-    it.each(Object.entries(forms))('%s stores the same fields as the plain call, and the token', async (_, form) => {
-      const [control, order] = [await newOrder(form, through), await newOrder(form, through)]
-      await control.plain()
-      expect(await control.read()).not.toEqual(STORED)
-      const expected = { ...(await control.read()), fence: newer.token }
-      expect(await order.fenced()).toBe('written')
+    ['a collection', COMMON_CASES],
+    ['a model', { ...COMMON_CASES, ...MODEL_ONLY_CASES }],
+  ])('on %s', (targetKind, cases) => {
+    it.each(Object.entries(cases))('%s: writes like the plain call, and rejects a stale token', async (_, testCase) => {
+      const control = await insertOrder(testCase, targetKind)
+      const order = await insertOrder(testCase, targetKind)
+
+      await control.updatePlain()
+      expect(await control.read()).not.toEqual(INITIAL_ORDER)
+      const expected = { ...(await control.read()), fence: newerGrant.token }
+
+      expect(await order.updateFenced()).toBe('written')
       expect(await order.read()).toEqual(expected)
-      await expect(order.fenced(older)).rejects.toThrow(StaleTokenError)
+
+      await expect(order.updateFenced(olderGrant)).rejects.toThrow(StaleTokenError)
       expect(await order.read()).toEqual(expected)
     })
   })
 
-  it('a spread document beside an operator is rejected', async () => {
-    const order = await newOrder({ update: (loaded) => ({ ...loaded, $inc: { count: 1 } }) })
-    await expect(order.fenced()).rejects.toMatchObject({ option: 'update' })
-    expect(await order.read()).toEqual(STORED)
+  it('a spread document beside an update operator is rejected, and nothing is written', async () => {
+    const order = await insertOrder({ update: (loaded) => ({ ...loaded, $inc: { count: 1 } }) })
+
+    await expect(order.updateFenced()).rejects.toMatchObject({ option: 'update' })
+    expect(await order.read()).toEqual(INITIAL_ORDER)
   })
 
-  it('a hook that rebuilds the filter from its _id admits no stale write', async () => {
-    const hook: Form['hook'] = (query) => query.setQuery({ _id: query.getFilter()._id })
-    const order = await newOrder({ hook }, 'a model', newer.token)
-    await expect(order.fenced(older)).rejects.toThrow(StaleTokenError)
+  it('a stale write is rejected even if a hook rebuilds the filter from its _id', async () => {
+    const hook: UpdateCase['hook'] = (query) => query.setQuery({ _id: query.getFilter()._id })
+    const order = await insertOrder({ hook }, 'a model', newerGrant.token)
+
+    await expect(order.updateFenced(olderGrant)).rejects.toThrow(StaleTokenError)
     expect(await order.read()).toMatchObject({ status: 'open' })
   })
 
-  it("a hook's condition does not replace a condition of the filter", async () => {
-    const order = await newOrder({
+  it("a hook's condition does not replace the filter's condition on the same field", async () => {
+    // The stored city is Bonn, so the update would match if the hook's condition won.
+    const order = await insertOrder({
       filter: { 'address.city': 'Rome' },
       hook: (query) => query.where({ 'address.city': 'Bonn' }),
     })
-    expect(await order.fenced()).toBe('not matched')
+
+    expect(await order.updateFenced()).toBe('not matched')
   })
 }

@@ -1,4 +1,4 @@
-// The tests of idempotency records, which run on one member and on three.
+// The tests of MongoDB's idempotency records that run on both a one-member and a three-member replica set.
 import type { ClientSession, Db } from 'mongodb'
 import { expect, it } from 'vitest'
 import { mongodbRecords } from '../../../../src/stores/mongodb/index.js'
@@ -9,47 +9,53 @@ import { realSleep } from '../../../servers/waiting.js'
 import { createLenientClock } from '../../shared/sql/timing.js'
 import { type MongodbFixture, stringIdCollection, uniqueName } from '../harness.js'
 
-export function defineRecordsTests(h: MongodbFixture): void {
+export function defineRecordsTests(fixture: MongodbFixture): void {
   defineRecordTests('mongodb', () => {
     const collection = uniqueName()
-    const open = () => mongodbRecords(h.db, { collection, clock: createLenientClock() })
-    const [records, other] = [open(), open()]
+    const openRecords = () => mongodbRecords(fixture.db, { collection, clock: createLenientClock() })
+    const records = openRecords()
+    const other = openRecords()
     const close = async () => void (await Promise.all([records.close(), other.close()]))
-    return { records, other, unitMs: 300_000, passMs: (ms) => age(h.db, collection, ms), close }
+    // `unitMs` is the shortest TTL. It is so long that a record expires only when `passMs` backdates it.
+    return { records, other, unitMs: 300_000, passMs: (ms) => backdateRecords(fixture.db, collection, ms), close }
   })
 
-  it("a run expires by the server's clock, although nothing is written meanwhile", async () => {
-    const records = mongodbRecords(h.db, { collection: uniqueName() })
-    h.defer(() => records.close())
+  it("a run expires by the server's clock, even if the server gets no write in the meantime", async () => {
+    const records = mongodbRecords(fixture.db, { collection: uniqueName() })
+    fixture.defer(() => records.close())
     await beginOrThrow(records, makeBeginRequest({ ttlMs: 500 }))
+
     await realSleep(1_000)
+
     expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
   })
 
   defineOnceInTransactionTests<ClientSession>('mongodb', async () => {
-    const accounts = stringIdCollection(h.db, uniqueName())
+    const accounts = stringIdCollection(fixture.db, uniqueName())
     await accounts.insertOne({ _id: 'a', balance: 1000 })
-    const records = mongodbRecords(h.db, { collection: uniqueName() })
-    const outside = h.db.client.startSession()
+    const records = mongodbRecords(fixture.db, { collection: uniqueName() })
+    const sessionWithoutTransaction = fixture.db.client.startSession()
+
     return {
       records,
-      transaction: (body) => h.db.client.withSession((session) => session.withTransaction(body)),
+      transaction: (body) => fixture.db.client.withSession((session) => session.withTransaction(body)),
       debit: async (session) => void (await accounts.updateOne({}, { $inc: { balance: -100 } }, { session })),
       readBalance: async () => (await accounts.findOne())?.balance,
-      nonTransaction: outside,
-      close: () => outside.endSession().then(() => records.close()),
+      nonTransaction: sessionWithoutTransaction,
+      close: () => sessionWithoutTransaction.endSession().then(() => records.close()),
     }
   })
 }
 
-/** Moves the expiries of all records back, as if this time had passed. */
-async function age(db: Db, collection: string, ms: number): Promise<void> {
+/** Moves the expiries of all records back, as if `ms` had passed. */
+async function backdateRecords(db: Db, collection: string, ms: number): Promise<void> {
   const records = stringIdCollection(db, collection)
   for (const { _id, state } of await records.find({ state: { $type: 'string' } }).toArray()) {
     const record = JSON.parse(state)
     record.keepMs -= ms
     if (record.state === 'running') record.runEndsMs -= ms
-    const aged = { state: JSON.stringify(record), keepMs: record.keepMs }
-    await records.updateOne({ _id }, { $set: aged }, { writeConcern: { w: 'majority' } })
+
+    const backdatedFields = { state: JSON.stringify(record), keepMs: record.keepMs }
+    await records.updateOne({ _id }, { $set: backdatedFields }, { writeConcern: { w: 'majority' } })
   }
 }

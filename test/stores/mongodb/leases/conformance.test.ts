@@ -1,4 +1,4 @@
-// The MongoDB store under the whole suite, on a replica set of one member.
+// Runs the whole conformance suite against the MongoDB store, on a one-member replica set.
 import { mongodbFixtureForSuite } from '../harness.js'
 import { defineConformanceTests } from './conformance.js'
 

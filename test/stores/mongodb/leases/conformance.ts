@@ -1,4 +1,5 @@
-// Runs the conformance suite. Each case has a collection for itself, since pruning is for all keys.
+// Defines the conformance tests of the MongoDB store. Each running case borrows a collection from a pool, because
+// pruning a shared collection would delete the keys of other cases.
 import { beforeAll, describe } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import type { ConformanceCase } from '../../../../src/testing/index.js'
@@ -9,23 +10,25 @@ import { MAX_CONCURRENCY, type MongodbFixture } from '../harness.js'
 
 export function defineConformanceTests(
   name: string,
-  h: MongodbFixture,
+  fixture: MongodbFixture,
   cases: readonly ConformanceCase[] = extendedConformance,
 ): void {
   describe('mongodb', () => {
-    const collections = Array.from({ length: MAX_CONCURRENCY }, (_, n) => `case_${n}`)
+    const freeCollections = Array.from({ length: MAX_CONCURRENCY }, (_, n) => `case_${n}`)
     beforeAll(async () => {
       // Creating the collection and its index would take time from the first cases.
-      for (const collection of collections) await h.db.collection(collection).createIndex({ stamp: 1 })
+      for (const collection of freeCollections) await fixture.db.collection(collection).createIndex({ stamp: 1 })
     })
+
     defineServerConformanceTests({
       name,
       cases,
-      doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one ttl.
+      doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one TTL.
       create() {
-        const collection = collections.pop()
-        if (collection === undefined) throw new Error('more cases side by side than collections')
-        const open = () => mongodbStore(h.db, { collection })
+        const collection = freeCollections.pop()
+        if (collection === undefined) throw new Error('more concurrent cases than collections')
+
+        const open = () => mongodbStore(fixture.db, { collection })
         const store = open()
         return {
           store,
@@ -33,7 +36,7 @@ export function defineConformanceTests(
           passMs: realSleep,
           ttlMs: 4_500, // Some cases wait for half of it, and a busy machine must not use up the rest.
           prune: () => store.prune({ olderThanMs: 0 }),
-          close: () => collections.push(collection),
+          close: () => freeCollections.push(collection),
         }
       },
     })
