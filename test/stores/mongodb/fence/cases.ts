@@ -48,12 +48,19 @@ export function defineFenceTests(fixture: MongodbFixture): void {
     it(`${method}: a lower token, or the same token with another claim, is rejected before the work runs`, async () => {
       const key = uniqueName()
       await write(makeGrant(key, 2), 'new')
+      let staleRuns = 0
+      const writeStale = (grant: Grant, value: string) =>
+        runFenced(grant, (session) => {
+          staleRuns++
+          return setValue(key, value, session)
+        })
 
       // Each attempt checks only one stripe, and a new fence starts at a random one.
       for (let n = 0; n < STRIPE_COUNT; n++)
-        await expect(write(makeGrant(key, 1), 'old')).rejects.toThrow(StaleTokenError)
-      await expect(write({ ...makeGrant(key, 2), claim: 'other' }, 'twin')).rejects.toMatchObject({ admitted: 2 })
+        await expect(writeStale(makeGrant(key, 1), 'old')).rejects.toThrow(StaleTokenError)
+      await expect(writeStale({ ...makeGrant(key, 2), claim: 'other' }, 'twin')).rejects.toMatchObject({ admitted: 2 })
 
+      expect(staleRuns).toBe(0)
       expect(await readValue(key)).toBe('new')
     })
 

@@ -81,19 +81,21 @@ it('a write conflict causes no fence-blocked event if the retry is admitted', as
 
 it('transaction and admit report fence-blocked behind a frozen holder, and finish once it is aborted', async () => {
   const key = uniqueName()
-  const events: FenceEvent[] = []
-  const createReportingFence = () => mongodbFence(fixture.db, { onEvent: (event) => events.push(event) })
-  await createReportingFence().transaction(makeGrant(key, 1))
+  const transactionEvents: FenceEvent[] = []
+  const admitEvents: FenceEvent[] = []
+  const createReportingFence = (events: FenceEvent[]) =>
+    mongodbFence(fixture.db, { onEvent: (event) => events.push(event) })
+  await createReportingFence(transactionEvents).transaction(makeGrant(key, 1))
 
   // The frozen holder keeps its transaction open until two callers with the next token have finished.
   let waiters: Promise<unknown> | undefined
   const frozenTransaction = mongodbFence(fixture.db).transaction(makeGrant(key, 1), async (frozenSession) => {
-    const transactionFence = createReportingFence()
-    const admitFence = createReportingFence()
+    const transactionFence = createReportingFence(transactionEvents)
+    const admitFence = createReportingFence(admitEvents)
     const admit = (session: ClientSession) =>
       session.withTransaction(() => admitFence.admit(session, makeGrant(key, 2)))
     waiters = Promise.all([transactionFence.transaction(makeGrant(key, 2)), fixture.db.client.withSession(admit)])
-    await waitUntil('both reports', () => events.length >= 2, 60_000)
+    await waitUntil('both reports', () => transactionEvents.length > 0 && admitEvents.length > 0, 60_000)
 
     // Lowering transactionLifetimeLimitSeconds would affect only new transactions, so the test aborts this one itself.
     await fixture.server.adminCommand({ killSessions: [frozenSession.id] })
@@ -102,7 +104,8 @@ it('transaction and admit report fence-blocked behind a frozen holder, and finis
 
   await expect(frozenTransaction).rejects.toMatchObject({ outcome: 'none' })
   const advice = expect.stringContaining('transactionLifetimeLimitSeconds')
-  for (const event of events) expect(event).toMatchObject({ type: 'fence-blocked', key, advice })
+  for (const event of [...transactionEvents, ...admitEvents])
+    expect(event).toMatchObject({ type: 'fence-blocked', key, advice })
 })
 
 it('ten transactions of a new holder use at most two connections while they wait for the old holder', async () => {
