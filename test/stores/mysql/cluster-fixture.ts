@@ -1,4 +1,4 @@
-// Shared by the tests with several primaries: a cluster, and pools on its two nodes.
+// Shared by the multi-primary tests: a cluster, and pools on its two nodes.
 import type { Pool, PoolOptions, RowDataPacket } from 'mysql2/promise'
 import { afterAll, beforeAll, onTestFinished } from 'vitest'
 import { MysqlCluster } from '../../servers/mysql-cluster.js'
@@ -8,15 +8,15 @@ export type NodeIndex = 0 | 1
 export const queryRows = async (db: Pick<Pool, 'query'>, sql: string, values?: unknown[]): Promise<RowDataPacket[]> =>
   (await db.query<RowDataPacket[]>(sql, values))[0]
 
-/** A cluster for the tests of one `describe`. */
+/** A two-node cluster that the tests of one `describe` share. */
 export class ClusterFixture {
   readonly cluster = new MysqlCluster()
 
   static forSuite(): ClusterFixture {
-    const bench = new ClusterFixture()
-    beforeAll(() => bench.cluster.start())
-    afterAll(() => bench.cluster.stop())
-    return bench
+    const fixture = new ClusterFixture()
+    beforeAll(() => fixture.cluster.start())
+    afterAll(() => fixture.cluster.stop())
+    return fixture
   }
 
   /** A pool that is closed after the test. */
@@ -30,7 +30,7 @@ export class ClusterFixture {
     return `mysql://root@127.0.0.1:${this.cluster.nodes[node].port}/test`
   }
 
-  /** Runs statements on the first node, and waits until both have applied them. */
+  /** Runs statements on the first node, and waits until both nodes have applied them. */
   async runAndReplicate(...statements: string[]): Promise<void> {
     const pool = this.cluster.nodes[0].pool()
     for (const sql of statements) await pool.query(sql)

@@ -7,9 +7,9 @@ import { MysqlServer, type MysqlServerOptions } from '../../servers/mysql.js'
 
 export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
-let names = 0
+let nameCount = 0
 /** A name that no other test of this process uses. */
-export const uniqueName = (what = 'key') => `${what}_${++names}`
+export const uniqueName = (prefix = 'key') => `${prefix}_${++nameCount}`
 
 /** The error with which a promise rejects. Throws if it resolves. */
 export const expectRejection = (promise: Promise<unknown>): Promise<unknown> =>
@@ -23,20 +23,20 @@ export const expectRejection = (promise: Promise<unknown>): Promise<unknown> =>
 /** A server for the tests of one `describe`, and everything that they open on it. */
 export class MysqlFixture {
   #server: MysqlServer | undefined
-  #closing: (() => unknown)[] = []
-  #shared: Pool | undefined
+  #cleanups: (() => unknown)[] = []
+  #sharedPool: Pool | undefined
 
   static forSuite(options: MysqlServerOptions = {}): MysqlFixture {
-    const bench = new MysqlFixture()
+    const fixture = new MysqlFixture()
     beforeAll(async () => {
-      bench.#server = await MysqlServer.start(options)
+      fixture.#server = await MysqlServer.start(options)
     })
-    afterEach(() => bench.closeOpened())
+    afterEach(() => fixture.closeOpened())
     afterAll(async () => {
-      await bench.closeOpened()
-      await bench.#server?.stop()
+      await fixture.closeOpened()
+      await fixture.#server?.stop()
     })
-    return bench
+    return fixture
   }
 
   get server(): MysqlServer {
@@ -46,42 +46,43 @@ export class MysqlFixture {
 
   createPool(options: PoolOptions = {}): Pool {
     const pool = this.server.pool(options)
-    this.#closing.push(() => pool.end().catch(() => {})) // some of its connections have been cut
+    this.#cleanups.push(() => pool.end().catch(() => {})) // A test may have broken its connections.
     return pool
   }
 
-  /** A pool for tests that need no special one. */
+  /** A pool with the default options. Each test gets a new one, which ends with that test. */
   get sharedPool(): Pool {
-    this.#shared ??= this.createPool()
-    return this.#shared
+    this.#sharedPool ??= this.createPool()
+    return this.#sharedPool
   }
 
-  /** A store. Unless `options` names a table, all stores of the server share one. */
+  /** Unless `options` names a table, all stores on this server share the default table. */
   createStore(options: MysqlStoreOptions = {}, pool = this.sharedPool): MysqlStore {
     const store = mysqlStore(pool, options)
-    this.#closing.push(() => store.close())
+    this.#cleanups.push(() => store.close())
     return store
   }
 
   async startProxy(): Promise<TcpProxy> {
     const proxy = await tcpProxy({ port: this.server.port })
-    this.#closing.push(() => proxy.close())
+    this.#cleanups.push(() => proxy.close())
     return proxy
   }
 
   async closeOpened(): Promise<void> {
-    const closing = this.#closing.reverse()
-    this.#closing = []
-    this.#shared = undefined
-    await Promise.all(closing.map(async (close) => close()))
+    const cleanups = this.#cleanups.reverse()
+    this.#cleanups = []
+    this.#sharedPool = undefined
+    await Promise.all(cleanups.map(async (cleanUp) => cleanUp()))
   }
 }
 
-/** Opens a transaction that keeps the row of a key locked. */
+/** Opens a transaction that keeps the row of a key locked until `end` is called. */
 export async function lockRow(pool: Pool, key: string, table = 'holdfast_lease'): Promise<{ end(): Promise<void> }> {
   const connection = await pool.getConnection()
   await connection.beginTransaction()
   await connection.query(`SELECT * FROM \`${table}\` WHERE lease_key = ? FOR UPDATE`, [Buffer.from(key)])
+
   return {
     async end() {
       await connection.rollback()

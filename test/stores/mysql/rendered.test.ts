@@ -10,37 +10,40 @@ import { mysqlFence, mysqlRecordsSchema, mysqlSchema, mysqlStore } from '../../.
 import { fastPathSql } from '../../../src/stores/mysql/leases/sql/fast-path.js'
 import { joinStatements, renderStatements } from '../shared/sql/rendered.js'
 
-function changes(): string {
-  const own = { name: 'holdfast_changes', inbox: '`holdfast_changes`', log: '`holdfast_changes_log`' }
-  const triggers = buildTriggers(own, { name: 'users', columns: [['id', 'int', 'int']] }, undefined)
-  return `-- Follows a table users with the column id.\n${joinStatements([...createChangeTablesSql(own), ...triggers.map(({ sql }) => sql)])}`
+function renderChangeLog(): string {
+  const logTables = { name: 'holdfast_changes', inbox: '`holdfast_changes`', log: '`holdfast_changes_log`' }
+  const triggers = buildTriggers(logTables, { name: 'users', columns: [['id', 'int', 'int']] }, undefined)
+  return `-- Follows a table users with the column id.\n${joinStatements([...createChangeTablesSql(logTables), ...triggers.map(({ sql }) => sql)])}`
 }
 
-function leaseStatements(): Promise<string> {
-  const sent: string[] = []
+/** Records the statements of each store operation with a mocked driver, so that no server is needed. */
+function renderLeaseStatements(): Promise<string> {
+  const statements: string[] = []
   const query = async (text: string): Promise<MysqlResult> => {
-    sent.push(text)
+    statements.push(text)
     throw new Error('not sent')
   }
+
   vi.spyOn(MysqlDriver.prototype, 'run').mockImplementation(({ text }) => query(text))
   vi.spyOn(MysqlDriver.prototype, 'withConnection').mockImplementation((_call, use) => use({ query }))
   onTestFinished(() => void vi.restoreAllMocks())
+
   // The pool never connects.
-  return renderStatements(mysqlStore(createPool({})), sent)
+  return renderStatements(mysqlStore(createPool({})), statements)
 }
 
-function fastPath(): string {
+function renderFastPath(): string {
   const { acquires, releases } = fastPathSql(buildNames().leases)
   return `-- acquire, for each size of a batch\n${joinStatements(acquires)}\n-- release, for each size of a batch\n${joinStatements(releases)}`
 }
 
 it.each<[string, () => string | Promise<string>]>([
   ['leases', () => mysqlSchema()],
-  ['lease-statements', leaseStatements],
-  ['lease-fast-path', fastPath],
+  ['lease-statements', renderLeaseStatements],
+  ['lease-fast-path', renderFastPath],
   ['records', () => mysqlRecordsSchema()],
   ['fence', () => joinStatements([mysqlFence().schema])],
-  ['changes', changes],
+  ['changes', renderChangeLog],
 ])('rendered/%s.sql is the SQL that MySQL runs', async (name, render) => {
   await expect(`${(await render()).trim()}\n`).toMatchFileSnapshot(`rendered/${name}.sql`)
 })

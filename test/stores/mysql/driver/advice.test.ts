@@ -1,5 +1,5 @@
-// The advice for applications with an ORM or a full pool, on MySQL and MariaDB.
-
+// Errors and warnings on MySQL and MariaDB give advice that fits their cause, such as an ORM, a full pool, or a Galera
+// node that has lost its cluster.
 import { expect, it, onTestFinished } from 'vitest'
 import { toStoreError } from '../../../../src/stores/mysql/driver/failure.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
@@ -7,41 +7,47 @@ import { fullPoolWarning, loseLease, NO_RESPONSE_WARNING } from '../../shared/lo
 import { defineAdviceTests } from '../../shared/sql/advice-cases.js'
 import { MysqlFixture } from '../harness.js'
 
-const bench = MysqlFixture.forSuite()
+const fixture = MysqlFixture.forSuite()
 
 defineAdviceTests('mysql', {
-  ormOptions: () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` }),
+  ormOptions: () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${fixture.server.port}/test` }),
   createFence: (table) => mysqlFence({ table }),
   createStore: mysqlStore,
 })
 
+// With `waitForConnections`, the renewal queues in the pool until it times out. Without it, the pool rejects it.
 it.each([
   [true, 'timeout', 'unknown'],
   [false, 'error', 'none'],
 ] as const)(
-  'a lease lost to a full pool with waitForConnections %s names the pool',
+  'if a lease is lost because the pool is full, the warning names the pool (waitForConnections: %s)',
   async (waitForConnections, failsBy, outcome) => {
-    const pool = bench.createPool({ connectionLimit: 1 })
-    const lost = await loseLease(bench.createStore({}, pool), failsBy, async () => {
-      const taken = await pool.getConnection()
-      onTestFinished(() => taken.release())
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const exhaustPool = async () => {
+      const onlyConnection = await pool.getConnection()
+      onTestFinished(() => onlyConnection.release())
       Object.assign(pool.pool.config, { waitForConnections })
-    })
-    expect(lost).toEqual({ outcome, warning: expect.stringMatching(fullPoolWarning('mysql2')) })
+    }
+
+    const loss = await loseLease(fixture.createStore({}, pool), failsBy, exhaustPool)
+
+    expect(loss).toEqual({ outcome, warning: expect.stringMatching(fullPoolWarning('mysql2')) })
   },
 )
 
-it('the error of a Galera node without a majority advises another node', () => {
+it('the error from a Galera node that has lost the majority advises using another node', () => {
   const message = 'WSREP has not yet prepared node for application use'
-  const error = Object.assign(new Error(message), { errno: 1047, sqlState: '08S01' })
-  expect(toStoreError(error, 'an acquire', true).message).toMatch(/lost the majority.*another node/)
+  const galeraError = Object.assign(new Error(message), { errno: 1047, sqlState: '08S01' })
+
+  expect(toStoreError(galeraError, 'an acquire', true).message).toMatch(/lost the majority.*another node/)
 })
 
-it('a lease lost to a slow server does not blame the pool', async () => {
-  const session = await bench.createPool().getConnection()
-  onTestFinished(() => session.destroy())
-  const { warning } = await loseLease(bench.createStore({ table: 'slow' }), 'timeout', () =>
-    session.query('LOCK TABLES slow WRITE'),
-  )
+it('if a lease is lost because the server is slow, the warning blames the server instead of the pool', async () => {
+  const blocker = await fixture.createPool().getConnection()
+  onTestFinished(() => blocker.destroy())
+  const stallRenewals = () => blocker.query('LOCK TABLES slow WRITE')
+
+  const { warning } = await loseLease(fixture.createStore({ table: 'slow' }), 'timeout', stallRenewals)
+
   expect(warning).toContain(NO_RESPONSE_WARNING)
 })

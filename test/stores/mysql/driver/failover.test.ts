@@ -1,5 +1,8 @@
-// After a failover the address leads to the new primary, but the pool still has connections to the old one, which is
-// read-only.
+// After a failover, the database's address leads to the new primary, but the pool still has connections to the old
+// one, which is now read-only. Holdfast must close those connections, so that the pool reconnects.
+//
+// Two independent servers play the primaries, and a TCP proxy plays the address. Changing the proxy's target affects
+// only new connections.
 import mysql, { type PoolOptions } from 'mysql2'
 import { createPool, type Pool } from 'mysql2/promise'
 import { describe, expect, it, onTestFinished } from 'vitest'
@@ -9,34 +12,46 @@ import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
 import { acquireOrThrow, expectRejection, MysqlFixture, makeAcquireRequest } from '../harness.js'
 
-const before = MysqlFixture.forSuite({ args: ['--read-only'] })
-const after = MysqlFixture.forSuite()
+const oldPrimary = MysqlFixture.forSuite({ args: ['--read-only'] })
+const newPrimary = MysqlFixture.forSuite()
 
-const pools: Record<string, (options: PoolOptions) => Pool> = {
+const POOL_FACTORIES: Record<string, (options: PoolOptions) => Pool> = {
   'a pool of mysql2/promise': createPool,
   'the promise() of a pool of mysql2': (options) => mysql.createPool(options).promise(),
 }
 
-/** A pool whose connections all lead to the read-only server. `address.port` decides where new ones lead. */
-async function poolBehindAddress(name: string, connections: number) {
-  for (const { server } of [before, after]) {
-    const admin = server.pool() // root writes in spite of read_only
+/**
+ * Gives both servers the same tables, and a fence row for the key `poolKind`. Returns a pool whose connections all
+ * lead to the old primary. `proxyTarget.port` decides where new connections lead.
+ */
+async function connectToOldPrimary(poolKind: string, connectionCount: number) {
+  for (const { server } of [oldPrimary, newPrimary]) {
+    const admin = server.pool() // root can write despite read_only
     await admin.query("CREATE USER IF NOT EXISTS app@'%'")
     await admin.query('GRANT ALL ON test.* TO app@`%`')
     await mysqlStore(admin).install()
     await mysqlRecords(admin).install()
-    await mysqlFence().transaction(admin, grantWithToken(name, OLD_TOKEN))
+    await mysqlFence().transaction(admin, grantWithToken(poolKind, OLD_TOKEN))
     await admin.query('CREATE TABLE IF NOT EXISTS orders (id INT)')
     await admin.end()
   }
-  const address = { port: before.server.port }
-  const proxy = await tcpProxy(address)
-  const options = { host: proxy.host, port: proxy.port, user: 'app', database: 'test', connectionLimit: connections }
-  const pool = (pools[name] ?? createPool)(options)
+
+  const proxyTarget = { port: oldPrimary.server.port }
+  const proxy = await tcpProxy(proxyTarget)
+  const options = {
+    host: proxy.host,
+    port: proxy.port,
+    user: 'app',
+    database: 'test',
+    connectionLimit: connectionCount,
+  }
+  const pool = (POOL_FACTORIES[poolKind] ?? createPool)(options)
   onTestFinished(() => pool.end().then(() => proxy.close()))
-  await Promise.all(Array.from({ length: connections }, () => pool.query('SELECT SLEEP(0.5)')))
-  expect(proxy.counts.open).toBe(connections)
-  return { pool, address }
+
+  // Overlapping queries make the pool open all of its connections.
+  await Promise.all(Array.from({ length: connectionCount }, () => pool.query('SELECT SLEEP(0.5)')))
+  expect(proxy.counts.open).toBe(connectionCount)
+  return { pool, proxyTarget }
 }
 
 const FENCE_CALLS: Record<string, (pool: Pool, key: string) => Promise<unknown>> = {
@@ -52,26 +67,39 @@ const FENCE_CALLS: Record<string, (pool: Pool, key: string) => Promise<unknown>>
   prune: (pool) => mysqlFence().prune(pool, OLDER_THAN_A_WEEK),
 }
 
-describe.each(Object.keys(pools))('%s', (name) => {
-  it.each(Object.entries(FENCE_CALLS))('%s fails once on a read-only server, and then reconnects', async (_, call) => {
-    const { pool, address } = await poolBehindAddress(name, 1)
-    address.port = after.server.port
-    await expect(call(pool, name)).rejects.toThrow(/read-only/)
-    await call(pool, name)
-  })
+describe.each(Object.keys(POOL_FACTORIES))('%s', (poolKind) => {
+  // The servers keep their data between tests, so each kind of pool has its own key.
+  const key = poolKind
+
+  it.each(Object.entries(FENCE_CALLS))(
+    'with a fence, %s fails once on the read-only old primary, and then succeeds on the new one',
+    async (_, callFence) => {
+      const { pool, proxyTarget } = await connectToOldPrimary(poolKind, 1)
+
+      proxyTarget.port = newPrimary.server.port
+
+      await expect(callFence(pool, key)).rejects.toThrow(/read-only/)
+      await callFence(pool, key)
+    },
+  )
 
   it.each([
     ['one connection', 1],
     ['many connections', 8],
-  ])('%s to a read-only server: they are replaced, and the next acquire works', async (_, connections) => {
-    const { pool, address } = await poolBehindAddress(name, connections)
-    const store = mysqlStore(pool)
-    expect(await expectRejection(store.acquire(makeAcquireRequest(name, 'a')))).toMatchObject({
-      outcome: 'none',
-      message: expect.stringMatching(/read-only/),
-    })
-    address.port = after.server.port
-    expect(await acquireOrThrow(store, name, 'a')).toBeGreaterThan(0)
-    expect(await once(mysqlRecords(pool), { key: name, fingerprint: 'a' }, async () => 'paid')).toBe('paid')
-  })
+  ])(
+    'with %s to the read-only old primary, one acquire fails, and the next calls reach the new primary',
+    async (_, connectionCount) => {
+      const { pool, proxyTarget } = await connectToOldPrimary(poolKind, connectionCount)
+      const store = mysqlStore(pool)
+      expect(await expectRejection(store.acquire(makeAcquireRequest(key, 'a')))).toMatchObject({
+        outcome: 'none',
+        message: expect.stringMatching(/read-only/),
+      })
+
+      proxyTarget.port = newPrimary.server.port
+
+      expect(await acquireOrThrow(store, key, 'a')).toBeGreaterThan(0)
+      expect(await once(mysqlRecords(pool), { key, fingerprint: 'a' }, async () => 'paid')).toBe('paid')
+    },
+  )
 })

@@ -1,4 +1,5 @@
-// Every feature reaches MySQL through one driver: connections return without a transaction, and every wait has a limit.
+// Every feature reaches MySQL through one driver, which shares the application's pool. It must return each connection
+// without an open transaction or a changed setting, and must limit every wait.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it, vi } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
@@ -8,95 +9,116 @@ import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { acquireOrThrow, expectRejection, MysqlFixture, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
-const bench = MysqlFixture.forSuite()
+const fixture = MysqlFixture.forSuite()
 
+const SERVER_STATUS_IN_TRANS = 1
+
+/** Whether the pool's only connection has an open transaction. */
 async function isInTransaction(pool: Pool): Promise<boolean> {
   const [header] = await pool.query('DO 0')
-  return ((header as { serverStatus: number }).serverStatus & 1) === 1
+  return ((header as { serverStatus: number }).serverStatus & SERVER_STATUS_IN_TRANS) === 1
 }
 
 describe('the MySQL driver', () => {
-  it('leaves no transaction open after a replay or a failed statement, on a session without autocommit', async () => {
-    const pool = bench.createPool({ connectionLimit: 1 })
+  it('without autocommit, no transaction stays open after a replayed result or a lock timeout', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
     const table = uniqueName('records')
     const records = mysqlRecords(pool, { table })
     await records.install()
     await pool.query('SET autocommit = 0, innodb_lock_wait_timeout = 1')
+
     const pay = () => once(records, { key: 'order', fingerprint: 'same' }, () => 'paid')
     await pay()
     await pay()
     expect(await isInTransaction(pool)).toBe(false)
 
-    const blocker = await bench.sharedPool.getConnection()
+    // While the record is locked, each attempt of `begin` times out after a second, and frees the connection.
+    const blocker = await fixture.sharedPool.getConnection()
     await blocker.query('START TRANSACTION')
     await blocker.query(`SELECT 1 FROM ${table} FOR UPDATE`)
-    const blocked = records.begin({ ...makeBeginRequest(), key: 'order' }, { timeoutMs: 60_000 })
+    const blockedBegin = records.begin({ ...makeBeginRequest(), key: 'order' }, { timeoutMs: 60_000 })
     await pool.query('DO 0') // gets the connection after the first lock timeout
     expect(await isInTransaction(pool)).toBe(false)
+
     await blocker.rollback()
     blocker.release()
-    await blocked
+    await blockedBegin
   })
 
-  it('leaves no transaction open and no setting changed after a lock timeout in a procedure', async () => {
-    const [pool, table] = [bench.createPool({ connectionLimit: 1 }), uniqueName('leases')]
-    const store = bench.createStore({ table }, pool)
+  it('a lock timeout in a procedure leaves no transaction open, and innodb_lock_wait_timeout unchanged', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const table = uniqueName('leases')
+    const store = fixture.createStore({ table }, pool)
     await acquireOrThrow(store, 'invoices', 'a')
     await store.release(makeGrant('invoices', 'a'))
     await acquireOrThrow(store, 'orders', 'a')
-    const session = async () => [
-      await isInTransaction(pool),
-      (await pool.query('SELECT @@innodb_lock_wait_timeout'))[0],
-    ]
-    const before = await session()
 
-    // This locks the gap into which the next token of `invoices` goes.
-    const blocker = await bench.sharedPool.getConnection()
+    const readSession = async () => ({
+      isInTransaction: await isInTransaction(pool),
+      lockWaitTimeout: (await pool.query('SELECT @@innodb_lock_wait_timeout'))[0],
+    })
+    const sessionBefore = await readSession()
+
+    // This locks the index gap between `invoices` and `orders`, into which the next token of `invoices` goes.
+    const blocker = await fixture.sharedPool.getConnection()
     await blocker.query('START TRANSACTION')
     await blocker.query(`SELECT token FROM ${table} FORCE INDEX (by_token) WHERE lease_key > 'j' LOCK IN SHARE MODE`)
-    const blocked = store.acquire(makeAcquireRequest('invoices', 'b'), { timeoutMs: 60_000 })
-    const isRunning = "SELECT 1 FROM information_schema.PROCESSLIST WHERE INFO LIKE 'UPDATE%' AND COMMAND <> 'Sleep'"
-    await waitUntil('a wait', async () => (await bench.sharedPool.query<RowDataPacket[]>(isRunning))[0].length)
-    expect(await session()).toEqual(before)
+    const blockedAcquire = store.acquire(makeAcquireRequest('invoices', 'b'), { timeoutMs: 60_000 })
+    const updatesSql = "SELECT 1 FROM information_schema.PROCESSLIST WHERE INFO LIKE 'UPDATE%' AND COMMAND <> 'Sleep'"
+    await waitUntil('a wait', async () => (await fixture.sharedPool.query<RowDataPacket[]>(updatesSql))[0].length)
+
+    // These queries get the only connection after a lock timeout, before the acquire retries.
+    expect(await readSession()).toEqual(sessionBefore)
+
     await blocker.rollback()
     blocker.release()
-    expect(await blocked).toMatchObject({ is: 'granted' })
+    expect(await blockedAcquire).toMatchObject({ is: 'granted' })
   })
 
-  it('at READ COMMITTED, whileHeld does not delay the neighbouring keys', async () => {
+  it('at READ COMMITTED, whileHeld does not block an acquire of the adjacent keys', async () => {
     const table = uniqueName('leases')
-    const store = bench.createStore({ table })
+    const store = fixture.createStore({ table })
     const grant = makeGrant('orders', 'a', await acquireOrThrow(store, 'orders', 'a'))
-    const tx = await bench.sharedPool.getConnection()
+
+    const tx = await fixture.sharedPool.getConnection()
     await tx.query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED')
     await tx.beginTransaction()
     await mysqlFence({ leases: { table } }).whileHeld(tx, grant)
+
+    // These keys sort on either side of `orders`, so a gap lock would make their acquires time out.
     for (const key of ['invoices', 'payments']) await acquireOrThrow(store, key, 'b')
+
     await tx.rollback()
     tx.release()
   })
 
-  it('never commits a transaction that the application left open on a connection of the pool', async () => {
-    const pool = bench.createPool({ connectionLimit: 1 })
+  it('a transaction that the application left open on a pooled connection is reported, and never committed', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
     const records = mysqlRecords(pool, { table: uniqueName('records') })
     await records.install()
     await pool.query('CREATE TABLE abandoned (n INT)')
     await pool.query('START TRANSACTION')
     await pool.query('INSERT INTO abandoned VALUES (1)')
+
     await expect(records.inspect('order')).rejects.toThrow(/returned to the pool with an open transaction/)
     expect(await once(records, { key: 'order', fingerprint: 'same' }, () => 'paid')).toBe('paid')
-    expect((await bench.sharedPool.query<RowDataPacket[]>('SELECT * FROM abandoned'))[0]).toEqual([])
+
+    const [committedRows] = await fixture.sharedPool.query<RowDataPacket[]>('SELECT * FROM abandoned')
+    expect(committedRows).toEqual([])
   })
 
-  it('stops waiting for a connection for the change log when the pool stays exhausted', async () => {
-    const pool = bench.createPool({ connectionLimit: 1 })
-    const taken = await pool.getConnection()
+  it('opening a change log times out if the pool has no free connection', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const onlyConnection = await pool.getConnection()
+
+    // The timeout of 30 s that `open` sets fires after 1 ms.
     const setTimer = systemClock.setTimer.bind(systemClock)
-    const hurried = vi.spyOn(systemClock, 'setTimer').mockImplementation((_ms, fire) => setTimer(1, fire))
+    const setTimerSpy = vi.spyOn(systemClock, 'setTimer').mockImplementation((_ms, fire) => setTimer(1, fire))
     const source = mysqlChanges(pool) as unknown as { open(tables: string[]): Promise<unknown> }
-    const opening = expectRejection(source.open(['users']))
-    hurried.mockRestore()
-    expect(await opening).toMatchObject({ outcome: 'none', message: expect.stringMatching(/no free connection/) })
-    taken.release()
+    const openError = expectRejection(source.open(['users']))
+    setTimerSpy.mockRestore()
+
+    expect(await openError).toMatchObject({ outcome: 'none', message: expect.stringMatching(/no free connection/) })
+    onlyConnection.release()
   })
 })

@@ -5,20 +5,20 @@ import { describe, expectTypeOf, it } from 'vitest'
 import type { MysqlFenceConnection, MysqlPool } from '../../../../src/stores/mysql/index.js'
 
 describe('the types of mysql2', () => {
-  it('a promise pool and its connections can be used', () => {
+  it('a promise pool is a MysqlPool, and a promise connection is a MysqlFenceConnection', () => {
     expectTypeOf<mysql.Pool>().toExtend<MysqlPool>()
     expectTypeOf<ReturnType<callbacks.Pool['promise']>>().toExtend<MysqlPool>()
     expectTypeOf<mysql.Connection>().toExtend<MysqlFenceConnection>()
     expectTypeOf<mysql.PoolConnection>().toExtend<MysqlFenceConnection>()
   })
 
-  it('a wrapper of a pool can be used with and without getConnection', () => {
+  it('a wrapper of a pool is a MysqlPool, with or without getConnection', () => {
     expectTypeOf<Pick<mysql.Pool, 'pool'>>().toExtend<MysqlPool>()
     expectTypeOf<Pick<mysql.Pool, 'pool' | 'getConnection'>>().toExtend<MysqlPool>()
     expectTypeOf<MysqlPool>().toHaveProperty('getConnection')
   })
 
-  it('callback pools and single connections are no pools', () => {
+  it('a callback pool or a connection is not a MysqlPool, and a callback connection is not a MysqlFenceConnection', () => {
     expectTypeOf<callbacks.Pool>().not.toExtend<MysqlPool>()
     expectTypeOf<mysql.Connection>().not.toExtend<MysqlPool>()
     expectTypeOf<callbacks.Connection>().not.toExtend<MysqlFenceConnection>()
