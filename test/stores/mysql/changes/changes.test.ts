@@ -183,5 +183,5 @@ it('mysqlChanges gives a user without the CREATE privilege working SQL, and name
   await pool.query('UPDATE items SET n = 1')
   await waitForItem({ id: 1, n: 1 })
 
-  await expect(cache.follow(mysqlChanges(pool), { itmes() {} })).rejects.toThrow('existing table')
+  await expect(cache.follow(mysqlChanges(pool), { itmes() {} })).rejects.toThrow(/existing table.*itmes/)
 })

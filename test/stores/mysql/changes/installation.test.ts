@@ -4,10 +4,12 @@
 // Triggers write to the inbox, `holdfast_changes`, and followers move the changes to `holdfast_changes_log`. A follower
 // repairs the tables and triggers when it opens the log, and periodically in `log.maintain()`.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
-import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
+import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { changeLogFinding } from '../../../../src/cli/stores/mysql/doctor-changes.js'
+import { systemClock } from '../../../../src/core/clock.js'
+import { WINDOW_MS } from '../../../../src/core/warnings.js'
 import { type MysqlChangesOptions, mysqlChanges } from '../../../../src/stores/mysql/index.js'
 import { openCacheWithRepairControl } from '../../../cache/follow/helpers.js'
 import { NO_EXPIRY } from '../../../cache/patterns/fixture.js'
@@ -227,7 +229,7 @@ it("a running follower that may list accounts replaces another user's triggers o
   await admin.query('UPDATE items SET n = 1')
 })
 
-it('with a binary log, a user who may not replace outdated triggers keeps using them, and warns once', async () => {
+it('with a binary log, a user who may not replace outdated triggers keeps using them, and gets a warning', async () => {
   const warnings = captureWarnings()
   const admin = await resetDatabase()
   await openLog(admin)
@@ -237,6 +239,24 @@ it('with a binary log, a user who may not replace outdated triggers keeps using 
   await follower.updateAndWaitForCache(1)
 
   expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*CREATE TRIGGER/s)])
+})
+
+it('the warning about outdated triggers is not repeated when a later repair fails again', async () => {
+  const warnings = captureWarnings()
+  const admin = await resetDatabase()
+  // Warnings are rate-limited per table, so this test has its own.
+  await admin.query('CREATE TABLE people (id INT)')
+  await openLog(admin, {}, 'people')
+  await admin.query('SET GLOBAL log_bin_trust_function_creators = 0; ALTER TABLE people ADD city TEXT')
+  const log = await openLog(await createUserPool(admin, 'unprivileged'), {}, 'people')
+
+  // Skips past the rate limit, which would otherwise hide a second warning.
+  const readMonoMs = systemClock.monoMs.bind(systemClock)
+  const clockSpy = vi.spyOn(systemClock, 'monoMs').mockImplementation(() => readMonoMs() + WINDOW_MS)
+  onTestFinished(() => clockSpy.mockRestore())
+  await log.maintain()
+
+  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*people/)])
 })
 
 it('with a binary log, a user who may not create the first triggers gets the SQL for an administrator', async () => {
