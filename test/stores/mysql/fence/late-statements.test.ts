@@ -1,4 +1,5 @@
-// What mysql2 and ORMs do on MySQL and MariaDB with a statement whose fenced transaction was rolled back.
+// Checks how mysql2 and the ORMs handle a statement that is sent after its fenced transaction was rolled back, on MySQL
+// and MariaDB. Also runs the shared ORM tests with Prisma 7.
 import { beforeAll } from 'vitest'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { defineLateStatementTests, type LateStatementSubject } from '../../shared/sql/late-statements.js'
@@ -6,32 +7,32 @@ import { defineOrmTests } from '../../shared/sql/orm-cases.js'
 import { definePrismaGuardTests } from '../../shared/sql/prisma-guard-cases.js'
 import { MysqlFixture } from '../harness.js'
 
-const bench = MysqlFixture.forSuite()
+const fixture = MysqlFixture.forSuite()
 const fence = mysqlFence()
-const place = () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` }) as const
-const rowsOf = async (sql: string) => (await bench.sharedPool.query(sql))[0] as unknown[]
+const ormOptions = () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${fixture.server.port}/test` }) as const
+const queryRows = async (sql: string) => (await fixture.sharedPool.query(sql))[0] as unknown[]
 
 beforeAll(async () => {
-  await bench.sharedPool.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)')
-  await fence.install(bench.sharedPool)
+  await fixture.sharedPool.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)')
+  await fence.install(fixture.sharedPool)
 })
 
 const subject: LateStatementSubject = {
-  ormOptions: place,
+  ormOptions,
   fence,
-  pool: () => bench.sharedPool,
-  connect: () => bench.sharedPool.getConnection(),
-  queryRows: rowsOf,
+  pool: () => fixture.sharedPool,
+  connect: () => fixture.sharedPool.getConnection(),
+  queryRows,
 }
 
 defineLateStatementTests('mysql', subject)
 definePrismaGuardTests('mysql', subject)
 
 defineOrmTests(['Prisma 7'], {
-  ormOptions: place,
+  ormOptions,
   createFence: (table) => mysqlFence({ table }),
-  createRecords: (table) => mysqlRecords(bench.createPool(), { table }),
+  createRecords: (table) => mysqlRecords(fixture.createPool(), { table }),
   createStore: mysqlStore,
-  leases: () => bench.createStore(),
-  hasNote: async (id) => (await rowsOf(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
+  leases: () => fixture.createStore(),
+  hasNote: async (id) => (await queryRows(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
 })

@@ -2,6 +2,7 @@
 import { defineSharedPoolTests } from '../../../faults/shared-pool/cases.js'
 import { MysqlFixture } from '../harness.js'
 
-const bench = MysqlFixture.forSuite({ args: ['--innodb-flush-log-at-trx-commit=0', '--sync-binlog=0'] })
+// The server never crashes here, so it need not flush each commit to disk.
+const fixture = MysqlFixture.forSuite({ args: ['--innodb-flush-log-at-trx-commit=0', '--sync-binlog=0'] })
 
-defineSharedPoolTests('mysql', () => `mysql://root@127.0.0.1:${bench.server.port}/test`)
+defineSharedPoolTests('mysql', () => `mysql://root@127.0.0.1:${fixture.server.port}/test`)

@@ -1,11 +1,11 @@
-// `fence.transaction` on connections of mysql2 that stop responding.
+// Runs the shared tests of `fence.transaction` on half-open connections, with mysql2.
 import { describe, it } from 'vitest'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { defineSilenceTests, expectLockWaitSurvives, type SilenceTarget } from '../../../fence/silence-cases.js'
 import { MysqlFixture } from '../harness.js'
 
-const wayOn = (bench: MysqlFixture): SilenceTarget => ({
-  port: () => bench.server.port,
+const createTarget = (fixture: MysqlFixture): SilenceTarget => ({
+  port: () => fixture.server.port,
   setupStatements: [
     /SET @holdfast_own_timeout/,
     /CONNECTION_ID/,
@@ -17,16 +17,18 @@ const wayOn = (bench: MysqlFixture): SilenceTarget => ({
   wait: /ON DUPLICATE KEY/,
   closesConnections: true,
   async lockTable() {
-    const backup = await bench.server.pool({ connectionLimit: 1 }).getConnection()
-    await backup.query('LOCK TABLES holdfast_fence WRITE')
-    const waiters = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'Waiting for table metadata lock'"
+    const lockOwner = await fixture.server.pool({ connectionLimit: 1 }).getConnection()
+    await lockOwner.query('LOCK TABLES holdfast_fence WRITE')
+
+    const waitersSql = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'Waiting for table metadata lock'"
     return {
-      waiting: async () => ((await backup.query(waiters))[0] as unknown[]).length,
-      unlock: () => backup.query('UNLOCK TABLES').finally(() => backup.release()),
+      waiting: async () => ((await lockOwner.query(waitersSql))[0] as unknown[]).length,
+      unlock: () => lockOwner.query('UNLOCK TABLES').finally(() => lockOwner.release()),
     }
   },
   open(port, connectionLimit, options) {
-    const [fence, pool] = [mysqlFence(options), bench.server.pool({ port, connectionLimit })]
+    const fence = mysqlFence(options)
+    const pool = fixture.server.pool({ port, connectionLimit })
     return {
       transaction: (grant, work) => fence.transaction(pool, grant, (tx) => work?.((sql) => tx.query(sql))),
       end: () => pool.end(),
@@ -34,10 +36,13 @@ const wayOn = (bench: MysqlFixture): SilenceTarget => ({
   },
 })
 
-describe('with default settings', () => defineSilenceTests(wayOn(MysqlFixture.forSuite())))
+describe('with default settings', () => defineSilenceTests(createTarget(MysqlFixture.forSuite())))
 
 describe('with innodb_rollback_on_timeout', () => {
-  const bench = MysqlFixture.forSuite({ args: ['--innodb-rollback-on-timeout'] })
-  it("the check waits in one piece, for the application's limit of 50 seconds", () =>
-    expectLockWaitSurvives(wayOn(bench), 55_000))
+  // With this setting, a lock timeout rolls back the whole transaction. The fence therefore cannot split its wait into
+  // short slices, and one statement may wait for the application's whole innodb_lock_wait_timeout, 50 s by default.
+  const fixture = MysqlFixture.forSuite({ args: ['--innodb-rollback-on-timeout'] })
+
+  it("a new holder that waits for the application's whole lock timeout is not mistaken for a half-open connection", () =>
+    expectLockWaitSurvives(createTarget(fixture), 55_000))
 })

@@ -1,4 +1,5 @@
-// Records in MariaDB under all cases, on a real server; and what only MySQL and MariaDB can do to them.
+// Runs the shared tests of idempotency records on a real server, followed by tests of what is specific to MySQL and
+// MariaDB: creating the table, pool settings, and rows that keep changing.
 import type { Pool, PoolConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
@@ -13,7 +14,7 @@ import { createLenientClock } from '../../shared/sql/timing.js'
 
 let server: MysqlServer
 let pool: Pool
-let cases = 0
+let tableCount = 0
 
 beforeAll(async () => {
   server = await MysqlServer.start()
@@ -25,13 +26,16 @@ afterAll(async () => {
 })
 
 defineRecordTests('mysql', async () => {
-  const table = `case ${cases++} of \`records\``
-  const open = () => mysqlRecords(pool, { table, clock: createLenientClock() })
-  await open().install()
+  // The spaces and backticks test the quoting of the name.
+  const table = `case ${tableCount++} of \`records\``
+  const openRecords = () => mysqlRecords(pool, { table, clock: createLenientClock() })
+  await openRecords().install()
+
+  // Simulates the passing of time, by moving the deadlines of all records back.
   const passMs = async (ms: number) => {
     await pool.query('UPDATE ?? SET term_us = term_us - ?, keep_us = keep_us - ?', [table, ms * 1_000, ms * 1_000])
   }
-  return { records: open(), other: open(), unitMs: 120_000, passMs, close: async () => {} }
+  return { records: openRecords(), other: openRecords(), unitMs: 120_000, passMs, close: async () => {} }
 })
 
 defineOnceInTransactionTests<PoolConnection>('mysql', async () => {
@@ -39,6 +43,7 @@ defineOnceInTransactionTests<PoolConnection>('mysql', async () => {
   await pool.query('INSERT INTO account VALUES (1000)')
   const records = mysqlRecords(pool, { table: 'records_of_account' })
   await records.install()
+
   return {
     records,
     async transaction(body) {
@@ -68,68 +73,88 @@ defineOnceInTransactionTests<PoolConnection>('mysql', async () => {
 })
 
 describe('mysql records', () => {
-  it('MySQL records match the protocol on random histories', async () => {
+  it('MySQL records follow the protocol in random histories', async () => {
     const records = mysqlRecords(pool, { table: 'histories' })
     await records.install()
-    const passes = async (keys: readonly string[], ms: number) => {
-      const age = 'UPDATE histories SET term_us = term_us - ?, keep_us = keep_us - ? WHERE record_key IN (?)'
-      await pool.query(age, [ms * 1_000, ms * 1_000, keys.map((key) => Buffer.from(key))])
+    const passTime = async (keys: readonly string[], ms: number) => {
+      const ageSql = 'UPDATE histories SET term_us = term_us - ?, keep_us = keep_us - ? WHERE record_key IN (?)'
+      await pool.query(ageSql, [ms * 1_000, ms * 1_000, keys.map((key) => Buffer.from(key))])
     }
-    await expectSameAsProtocol(records, passes, 60)
+
+    await expectSameAsProtocol(records, passTime, 60)
   })
 
-  it('read what version 1 wrote (golden)', async () => {
+  it('records that version 1 wrote can still be read (golden)', async () => {
     await pool.query(`CREATE TABLE golden (record_key VARBINARY(512) NOT NULL, state TINYINT NOT NULL,
       fingerprint VARBINARY(2048) NOT NULL, claim VARBINARY(255) NOT NULL, holder VARBINARY(1024) NOT NULL,
       token BIGINT NOT NULL, attempt INT NOT NULL, after_unknown TINYINT NOT NULL, term_us BIGINT NOT NULL,
       keep_us BIGINT NOT NULL, end_text LONGBLOB, PRIMARY KEY (record_key)) ENGINE = InnoDB`)
     for (const { key, state, fingerprint, claim, holder, token, attempt, afterUnknown, ...rest } of goldenRecords) {
       const { expiresUs, keepUs, text } = rest
-      const texts = [fingerprint, claim, holder].map((one) => Buffer.from(one))
-      const end = text === null ? null : Buffer.from(text)
-      const values = [Buffer.from(key), state, ...texts, token, attempt, afterUnknown ? 1 : 0, expiresUs, keepUs, end]
+      const textColumns = [fingerprint, claim, holder].map((value) => Buffer.from(value))
+      const endText = text === null ? null : Buffer.from(text)
+      const values = [
+        Buffer.from(key),
+        state,
+        ...textColumns,
+        token,
+        attempt,
+        afterUnknown ? 1 : 0,
+        expiresUs,
+        keepUs,
+        endText,
+      ]
       await pool.query('INSERT INTO golden VALUES (?)', [values])
     }
+
     await expectReadsGoldenRecords(mysqlRecords(pool, { table: 'golden', migrate: false }))
   })
 
-  it('concurrent first uses create the database and the table once', async () => {
+  it('ten clients that start concurrently create the database and the table, and only one gets the run', async () => {
     const pools = Array.from({ length: 10 }, () => server.pool({ connectionLimit: 1 }))
-    const all = pools.map((one) => mysqlRecords(one, { database: 'to be made', table: 'r' }))
-    const answers = await Promise.all(all.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
-    expect(answers.filter(({ is }) => is === 'run')).toHaveLength(1)
-    await Promise.all(pools.map((one) => one.end()))
+    const clients = pools.map((clientPool) => mysqlRecords(clientPool, { database: 'to be made', table: 'r' }))
+
+    const responses = await Promise.all(clients.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
+
+    expect(responses.filter(({ is }) => is === 'run')).toHaveLength(1)
+    await Promise.all(pools.map((clientPool) => clientPool.end()))
   })
 
-  it('are not made without migrate; the SQL for it can be run by hand, twice', async () => {
+  it('with migrate: false, the error for a missing table names mysqlRecordsSchema, whose SQL can run twice', async () => {
     const records = mysqlRecords(pool, { table: 'by hand', migrate: false })
+
     await expect(records.begin(makeBeginRequest())).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/mysqlRecordsSchema/),
     })
+
     for (let i = 0; i < 2; i++) await pool.query(mysqlRecordsSchema({ table: 'by hand' }))
     await beginOrThrow(records, makeBeginRequest())
   })
 
-  it('say that the table is missing if the transaction of the application holds the only connection', async () => {
-    const small = server.pool({ connectionLimit: 1 })
-    const records = mysqlRecords(small, { table: 'missing' })
-    const tx = await small.getConnection()
+  it("if the table is missing and the application's transaction has the only connection, the error names install()", async () => {
+    const singleConnectionPool = server.pool({ connectionLimit: 1 })
+    const records = mysqlRecords(singleConnectionPool, { table: 'missing' })
+    const tx = await singleConnectionPool.getConnection()
     await tx.beginTransaction()
+
     await expect(records.inTransaction.begin(tx, makeBeginRequest())).rejects.toThrow(/records.install\(\)/)
+
+    // Once the connection is free, the table can be created.
     await tx.rollback()
     tx.release()
     await beginOrThrow(records, makeBeginRequest())
+
     await records.close()
-    await small.end()
+    await singleConnectionPool.end()
   })
 
-  // The second: rows that changed are counted, not those that were found; no commit by itself; backslashes stand for
-  // themselves; text as local dates and big numbers as text; a session far from UTC.
   it.each([
-    { name: 'plain', options: {}, session: [] as string[] },
+    { name: 'default', options: {}, sessionSql: [] as string[] },
     {
-      name: 'awkward',
+      // This pool counts changed rows instead of matched ones, and returns dates and big numbers as strings. Its
+      // sessions have no autocommit, treat a backslash as an ordinary character, and are far from UTC.
+      name: 'unusual',
       options: {
         flags: ['-FOUND_ROWS'],
         bigNumberStrings: true,
@@ -137,29 +162,34 @@ describe('mysql records', () => {
         rowsAsArray: true,
         dateStrings: true,
       },
-      session: [
+      sessionSql: [
         'SET autocommit = 0',
         "SET time_zone = '+09:00'",
         "SET sql_mode = 'NO_BACKSLASH_ESCAPES,ANSI'",
         'SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE',
       ],
     },
-  ])('do not depend on how the pool is set up: $name', async ({ name, options, session }) => {
-    const own = server.pool({ connectionLimit: 5, ...options })
-    own.on('connection', (connection) => {
-      for (const sql of session) (connection as unknown as { query(sql: string): void }).query(sql)
+  ])('records work on a pool with $name settings', async ({ name, options, sessionSql }) => {
+    const configuredPool = server.pool({ connectionLimit: 5, ...options })
+    configuredPool.on('connection', (connection) => {
+      for (const sql of sessionSql) (connection as unknown as { query(sql: string): void }).query(sql)
     })
-    const records = mysqlRecords(own, { table: `set up ${name}` })
+    const records = mysqlRecords(configuredPool, { table: `set up ${name}` })
     const key = 'it\'s \\ "quoted" 💶'
+
+    // Of ten concurrent requests for a key, exactly one gets the run.
     for (let round = 0; round < 5; round++) {
-      const asked = Array.from({ length: 10 }, () => records.begin(makeBeginRequest({ key: `${key}${round}` })))
-      expect((await Promise.all(asked)).filter(({ is }) => is === 'run')).toHaveLength(1)
+      const requests = Array.from({ length: 10 }, () => records.begin(makeBeginRequest({ key: `${key}${round}` })))
+      expect((await Promise.all(requests)).filter(({ is }) => is === 'run')).toHaveLength(1)
     }
+
+    // A result with special characters is replayed unchanged through a pool with default settings.
     const receipt = { text: '\\\'"`💶' }
     expect(await once(records, { key, fingerprint: 'f' }, () => receipt)).toEqual(receipt)
-    expect(await once(mysqlRecords(pool, { table: `set up ${name}` }), { key, fingerprint: 'f' }, () => ({}))).toEqual(
-      receipt,
-    )
+    const defaultRecords = mysqlRecords(pool, { table: `set up ${name}` })
+    expect(await once(defaultRecords, { key, fingerprint: 'f' }, () => ({}))).toEqual(receipt)
+
+    // A run whose TTL has passed has an unknown outcome, and can be taken over.
     const request = makeBeginRequest({ key: 'dead', ttlMs: 60_000 })
     await beginOrThrow(records, request)
     expect(await records.begin(makeBeginRequest({ key: 'dead' }))).toMatchObject({ is: 'running' })
@@ -169,58 +199,67 @@ describe('mysql records', () => {
       attempt: 2,
       afterUnknown: true,
     })
-    await own.end()
+
+    await configuredPool.end()
   })
 
-  it('refuse calls after close, with the outcome none', async () => {
+  it('after close, calls reject with outcome none', async () => {
     const records = mysqlRecords(pool, { table: 'closed' })
     await records.close()
+
     const calls = [
       records.begin(makeBeginRequest()),
       records.finish(makeBeginRequest(), { is: 'returned', text: '1' }, 1),
       records.prune(),
     ]
+
     const reason = { outcome: 'none', message: expect.stringContaining('these records are closed') }
     expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
   })
 
-  it('are not made for a transaction without migrate, and the error says how to make them', async () => {
+  it('with migrate: false and a missing table, onceInTransaction rejects and names mysqlRecordsSchema', async () => {
     const records = mysqlRecords(pool, { table: 'never_made', migrate: false })
     const tx = await pool.getConnection()
     await tx.beginTransaction()
-    const paid = onceInTransaction(tx, records, { key: 'k', fingerprint: 'f' }, async () => 'paid')
-    await expect(paid).rejects.toThrow('mysqlRecordsSchema')
+
+    const payment = onceInTransaction(tx, records, { key: 'k', fingerprint: 'f' }, async () => 'paid')
+
+    await expect(payment).rejects.toThrow('mysqlRecordsSchema')
     tx.destroy()
   })
 
+  // The triggers imitate other clients that change the record during every attempt. Each row has the situation, which is
+  // also the table's name, the SQL that causes it, the key to begin, and the expected error.
   it.each([
     [
-      'whose row is gone at each attempt',
+      'the inserted row is gone at each attempt',
       "CREATE TRIGGER gone BEFORE INSERT ON ?? FOR EACH ROW SET NEW.record_key = 'old'",
       'new',
       'kept changing the record',
     ],
     [
-      'whose update changes nothing at each attempt',
+      'the update changes nothing at each attempt',
       `CREATE TRIGGER undone BEFORE UPDATE ON ?? FOR EACH ROW
         SET NEW.claim = OLD.claim, NEW.token = OLD.token, NEW.attempt = OLD.attempt, NEW.state = OLD.state,
           NEW.after_unknown = OLD.after_unknown, NEW.term_us = OLD.term_us, NEW.keep_us = OLD.keep_us`,
       'old',
       'kept changing the record',
     ],
-    ['whose token would be rounded', 'UPDATE ?? SET token = 9007199254740993', 'old', 'remove its row'],
-  ])('fail a claim %s', async (table, sql, key, message) => {
-    const own = server.pool({ flags: ['-FOUND_ROWS'] })
-    const records = mysqlRecords(own, { table, clock: createLenientClock() })
+    ['the stored token would be rounded', 'UPDATE ?? SET token = 9007199254740993', 'old', 'remove its row'],
+  ])('begin rejects if %s', async (table, faultSql, key, message) => {
+    const changedRowsPool = server.pool({ flags: ['-FOUND_ROWS'] })
+    const records = mysqlRecords(changedRowsPool, { table, clock: createLenientClock() })
     await beginOrThrow(records, makeBeginRequest({ key: 'old' }))
-    await own.query('UPDATE ?? SET term_us = 1', [table])
-    await own.query(sql, [table])
+    await changedRowsPool.query('UPDATE ?? SET term_us = 1', [table]) // The run has expired.
+    await changedRowsPool.query(faultSql, [table])
+
     await expect(records.begin(makeBeginRequest({ key, takeOver: true }))).rejects.toThrow(message)
+
     await records.close()
-    await own.end()
+    await changedRowsPool.end()
   })
 
-  it('refuse pools and names that are invalid', () => {
+  it('mysqlRecords rejects an invalid pool, table name or database name', () => {
     expect(() => mysqlRecords({} as never)).toThrow(/must be a pool/)
     for (const options of [{ table: '' }, { table: 'x'.repeat(65) }, { database: 'a ' }]) {
       expect(() => mysqlRecords(pool, options)).toThrow(/must be/)

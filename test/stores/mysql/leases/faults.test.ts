@@ -1,5 +1,5 @@
-// Faults of server, sessions, network and pool, with real servers: crashes, killed sessions, rows that other
-// transactions have locked, exhausted pools, lost replies, a clock that is changed, binary log formats.
+// Tests the store on real servers under faults: crashes, killed sessions, rows that other transactions have locked,
+// exhausted pools, lost responses, a server clock that jumps, and an unsupported binary log format.
 
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
@@ -22,26 +22,27 @@ import {
 } from '../harness.js'
 
 const fence = mysqlFence()
-const asInstalled = MysqlFixture.forSuite()
-const otherwise = MysqlFixture.forSuite({
+const defaultFixture = MysqlFixture.forSuite()
+// With --sysdate-is-now, even SYSDATE() returns the time at which its statement began, before any wait for a lock.
+const unusualFixture = MysqlFixture.forSuite({
   args: ['--sysdate-is-now', '--default-time-zone=+05:30', '--transaction-isolation=SERIALIZABLE'],
 })
 
-/** Clients that hold one lease in turn, and write its token into two tables: one with a fence, one without. */
-class Writers {
+/** Clients that take turns holding one lease, and log its token in two tables: one with a fence, one without. */
+class CompetingWriters {
   readonly #pools: Pool[]
-  readonly #leases: Leases[]
+  readonly #clients: Leases[]
   readonly #key: string
-  readonly problems: unknown[] = []
-  written = 0
-  #stop = false
-  #work: Promise<unknown> = Promise.resolve()
+  readonly errors: unknown[] = []
+  writeCount = 0
+  #isStopped = false
+  #loops: Promise<unknown> = Promise.resolve()
 
-  constructor(bench: MysqlFixture, key: string, count: number) {
+  constructor(fixture: MysqlFixture, key: string, count: number) {
     this.#key = key
-    this.#pools = Array.from({ length: count }, () => bench.createPool({ connectionLimit: 3 }))
-    // Without a fence, the order holds only if no holder stalls for a whole ttl.
-    this.#leases = this.#pools.map((pool) => createLeases({ store: mysqlStore(pool), ttlMs: HOUR_MS }))
+    this.#pools = Array.from({ length: count }, () => fixture.createPool({ connectionLimit: 3 }))
+    // The TTL is long because, without a fence, tokens stay in order only if no holder stalls for a whole TTL.
+    this.#clients = this.#pools.map((pool) => createLeases({ store: mysqlStore(pool), ttlMs: HOUR_MS }))
   }
 
   static async install(pool: Pool): Promise<void> {
@@ -51,185 +52,209 @@ class Writers {
   }
 
   start(): void {
-    this.#work = Promise.all(this.#leases.map((leases, n) => this.#one(leases, this.#pools[n])))
+    this.#loops = Promise.all(this.#clients.map((leases, i) => this.#writeUntilStopped(leases, this.#pools[i])))
   }
 
-  async #one(leases: Leases, pool: Pool | undefined): Promise<void> {
-    while (!this.#stop) {
+  async #writeUntilStopped(leases: Leases, pool: Pool | undefined): Promise<void> {
+    while (!this.#isStopped) {
       try {
         await leases.hold(this.#key, { waitMs: 1_000 }, async ({ grant }) => {
           const tx = await pool?.getConnection()
           if (tx === undefined) return
           try {
             await tx.query('INSERT INTO plain_log (token) VALUES (?)', [grant.token])
+
             await tx.beginTransaction()
             await fence.admit(tx, grant)
             await tx.query('INSERT INTO fenced_log (token) VALUES (?)', [grant.token])
             await tx.commit()
-            this.written++
+            this.writeCount++
           } finally {
             tx.destroy()
           }
         })
       } catch (error) {
-        this.problems.push(error)
+        this.errors.push(error)
         await realSleep(20)
       }
     }
   }
 
   async stop(): Promise<void> {
-    this.#stop = true
-    await this.#work
-    await Promise.all(this.#leases.map((leases) => leases.close()))
+    this.#isStopped = true
+    await this.#loops
+    await Promise.all(this.#clients.map((leases) => leases.close()))
   }
 }
 
-/** Whether the tokens of a table were written in rising order. */
-async function rises(pool: Pool, table: string): Promise<boolean> {
+/** Whether no token in the log is lower than the one before it. Fails if the log is too short to tell. */
+async function areTokensInOrder(pool: Pool, table: string): Promise<boolean> {
   const [rows] = await pool.query<RowDataPacket[]>(`SELECT token FROM ${table} ORDER BY place`)
   expect(rows.length).toBeGreaterThan(10)
-  return rows.every((row, n) => n === 0 || row.token >= rows[n - 1]?.token)
+  return rows.every((row, i) => i === 0 || row.token >= rows[i - 1]?.token)
 }
 
 describe('a server that crashes', () => {
-  const bench = MysqlFixture.forSuite()
+  const fixture = MysqlFixture.forSuite()
 
-  it('loses no lease, release or withdrawal that it has confirmed, and tokens go on rising', async () => {
+  it('a crash loses no confirmed acquire, renewal, release or withdrawal, and tokens keep rising', async () => {
     const key = uniqueName()
-    const store = bench.createStore({}, bench.createPool())
-    const tokens: number[] = []
-    const restart = async () => {
-      await bench.server.kill()
-      await bench.server.start()
+    const store = fixture.createStore({}, fixture.createPool())
+    const crashAndRestart = async () => {
+      await fixture.server.kill()
+      await fixture.server.start()
     }
-    // held
-    tokens.push(await acquireOrThrow(store, key, 'a', { ttlMs: 120_000 }))
-    await restart()
-    expect(await settled(() => store.acquire(makeAcquireRequest(key, 'b')))).toMatchObject({
+
+    // An acquire survives.
+    const firstToken = await acquireOrThrow(store, key, 'a', { ttlMs: 120_000 })
+    await crashAndRestart()
+    expect(await retryUntilConnected(() => store.acquire(makeAcquireRequest(key, 'b')))).toMatchObject({
       because: 'held',
-      token: tokens[0],
+      token: firstToken,
     })
-    // renewed
+
+    // A renewal survives.
     expect((await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]))[0]?.is).toBe('renewed')
-    await restart()
-    expect((await settled(() => store.inspect(key)))?.remainingMs).toBeGreaterThan(120_000)
-    // released
+    await crashAndRestart()
+    expect((await retryUntilConnected(() => store.inspect(key)))?.remainingMs).toBeGreaterThan(120_000)
+
+    // A release survives.
     await store.release(makeGrant(key, 'a'))
-    await restart()
-    expect(await settled(() => store.release(makeGrant(key, 'a')))).toEqual({ is: 'released' })
+    await crashAndRestart()
+    expect(await retryUntilConnected(() => store.release(makeGrant(key, 'a')))).toEqual({ is: 'released' })
     expect(await store.acquire(makeAcquireRequest(key, 'a'))).toMatchObject({ because: 'ended' })
-    // withdrawn
+
+    // A withdrawal survives.
     await store.withdraw(key, 'c')
-    await restart()
-    expect(await settled(() => store.acquire(makeAcquireRequest(key, 'c')))).toMatchObject({ because: 'ended' })
-    // many concurrent acquires: those that were answered are held afterwards
+    await crashAndRestart()
+    expect(await retryUntilConnected(() => store.acquire(makeAcquireRequest(key, 'c')))).toMatchObject({
+      because: 'ended',
+    })
+
+    // The server crashes as soon as the first of many concurrent acquires returns. Every confirmed one survives.
     const keys = Array.from({ length: 60 }, () => uniqueName())
-    const answers = keys.map((name) => store.acquire(makeAcquireRequest(name, 'd')))
-    await Promise.race(answers)
-    await bench.server.kill()
-    const outcomes = await Promise.allSettled(answers)
-    await bench.server.start()
-    for (const [n, outcome] of outcomes.entries()) {
+    const acquires = keys.map((batchKey) => store.acquire(makeAcquireRequest(batchKey, 'd')))
+    await Promise.race(acquires)
+    await fixture.server.kill()
+    const outcomes = await Promise.allSettled(acquires)
+    await fixture.server.start()
+    for (const [i, outcome] of outcomes.entries()) {
       if (outcome.status === 'rejected') {
         expect(outcome.reason).toBeInstanceOf(StoreError)
         continue
       }
-      const record = await settled(() => store.inspect(keys[n] ?? ''))
+      const record = await retryUntilConnected(() => store.inspect(keys[i] ?? ''))
       expect(record).toMatchObject({
         state: 'held',
         claim: 'd',
         ...(outcome.value.is === 'granted' && { token: outcome.value.token }),
       })
     }
-    tokens.push(await acquireOrThrow(store, key, 'e'))
-    expect(tokens[1]).toBeGreaterThan(tokens[0] ?? 0)
+
+    const lastToken = await acquireOrThrow(store, key, 'e')
+    expect(lastToken).toBeGreaterThan(firstToken)
   })
 
-  it('while clients are working, like killed sessions: tokens are written in rising order, with a fence and without', async () => {
+  it('despite a crash and killed sessions, clients write their tokens in order, with and without a fence', async () => {
     const key = uniqueName()
-    await Writers.install(bench.createPool())
-    const writers = new Writers(bench, key, 4)
+    await CompetingWriters.install(fixture.createPool())
+    const writers = new CompetingWriters(fixture, key, 4)
+    const waitForMoreWrites = (countBefore = writers.writeCount) =>
+      waitUntil('more writes', () => writers.writeCount >= countBefore + 8)
     writers.start()
-    let ended = 0
+
+    // The first and the third round kill all sessions, and the second crashes the server.
+    let killedSessionCount = 0
     for (let round = 1; round <= 3; round++) {
-      const before = writers.written
-      await waitUntil('some writes', () => writers.written >= before + 8)
+      await waitForMoreWrites()
       if (round === 2) {
-        await bench.server.kill()
-        await bench.server.start()
-      } else ended += await killSessions(bench.createPool({ connectionLimit: 1 }))
+        await fixture.server.kill()
+        await fixture.server.start()
+      } else killedSessionCount += await killOtherSessions(fixture.createPool({ connectionLimit: 1 }))
     }
-    const before = writers.written
-    await waitUntil('they recover', () => writers.written >= before + 8)
+    await waitForMoreWrites()
     await writers.stop()
-    expect(ended).toBeGreaterThan(4) // most of them during a statement
-    expect(await rises(bench.createPool(), 'fenced_log')).toBe(true)
-    expect(await rises(bench.createPool(), 'plain_log')).toBe(true)
+
+    expect(killedSessionCount).toBeGreaterThan(4) // Most of them were running a statement.
+    expect(await areTokensInOrder(fixture.createPool(), 'fenced_log')).toBe(true)
+    expect(await areTokensInOrder(fixture.createPool(), 'plain_log')).toBe(true)
   })
 })
 
 describe('rows that another transaction has locked', () => {
-  const servers = { 'as installed': asInstalled, '--sysdate-is-now, another time zone': otherwise }
-  for (const [name, bench] of Object.entries(servers)) {
-    it(`beyond the expiry: the next lease has its whole ttl, and the old one is not renewed (${name})`, async () => {
-      const store = bench.createStore()
-      const [key, other] = [uniqueName(), uniqueName()]
-      const first = await acquireOrThrow(store, key, 'a', { ttlMs: 700 })
-      await acquireOrThrow(store, other, 'a')
-      const lock = await lockRow(bench.createPool(), key)
+  const fixtures = { 'default settings': defaultFixture, '--sysdate-is-now, another time zone': unusualFixture }
+  for (const [settings, fixture] of Object.entries(fixtures)) {
+    it(`a lease that expires while its row is locked is not renewed, and the next gets its full TTL (${settings})`, async () => {
+      const store = fixture.createStore()
+      const key = uniqueName()
+      const otherKey = uniqueName()
+      const firstToken = await acquireOrThrow(store, key, 'a', { ttlMs: 700 })
+      await acquireOrThrow(store, otherKey, 'a')
+
+      // A renewal and the next acquire start while the row is locked, and the lock is kept until the lease has expired.
+      // Both must therefore decide by the time at which they get the row. Other keys are not delayed.
+      const lock = await lockRow(fixture.createPool(), key)
       const renewal = store.renew([{ key, claim: 'a', ttlMs: 60_000 }], { timeoutMs: 30_000 })
-      const next = store.acquire(makeAcquireRequest(key, 'b', { ttlMs: 60_000 }), { timeoutMs: 30_000 })
+      const nextAcquire = store.acquire(makeAcquireRequest(key, 'b', { ttlMs: 60_000 }), { timeoutMs: 30_000 })
       await waitUntil('the expiry', async () => (await store.inspect(key))?.state === 'free')
-      expect(await store.renew([{ key: other, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+      expect(await store.renew([{ key: otherKey, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       await lock.end()
+
       expect(await renewal).toMatchObject([{ is: 'lost' }])
-      expect(await next).toMatchObject({ is: 'granted' })
-      const [[row]] = await bench.sharedPool.query<RowDataPacket[]>(
+      expect(await nextAcquire).toMatchObject({ is: 'granted' })
+      const [[row]] = await fixture.sharedPool.query<RowDataPacket[]>(
         'SELECT * FROM holdfast_lease WHERE lease_key = ?',
         [Buffer.from(key)],
       )
       expect(row?.expires_us - row?.granted_us).toBe(60_000_000)
-      expect(row?.granted_us - first).toBeGreaterThanOrEqual(700_000)
+      // A token is the time of its grant in microseconds, so the new lease began after the first one's 700 ms.
+      expect(row?.granted_us - firstToken).toBeGreaterThanOrEqual(700_000)
     })
   }
 
-  const bench = asInstalled
+  const fixture = defaultFixture
 
-  it('for longer than the timeout: every operation rejects with outcome none, and no connection is lost', async () => {
-    const pool = bench.createPool({ connectionLimit: 2 })
-    const store = bench.createStore({ clock: createLenientClock() }, pool)
+  it('if a row stays locked beyond the timeout, its operations reject with outcome none, and the pool still works', async () => {
+    const pool = fixture.createPool({ connectionLimit: 2 })
+    const store = fixture.createStore({ clock: createLenientClock() }, pool)
     const keys = [uniqueName(), uniqueName(), uniqueName()]
     for (const key of keys) await acquireOrThrow(store, key, 'a')
-    const other = bench.createPool()
-    const locks = await Promise.all(keys.map((key) => lockRow(other, key)))
-    const call = { timeoutMs: 1_500 }
-    const asked = [
-      ...keys.map((key) => store.acquire(makeAcquireRequest(key, 'b'), call)),
-      ...keys.map((key) => store.release(makeGrant(key, 'a'), call)),
-      ...keys.map((key) => store.withdraw(key, 'c', call)),
-      ...keys.map((key) => store.revoke(key, {}, call)),
+    const lockingPool = fixture.createPool()
+    const locks = await Promise.all(keys.map((key) => lockRow(lockingPool, key)))
+
+    const shortTimeout = { timeoutMs: 1_500 }
+    const operations = [
+      ...keys.map((key) => store.acquire(makeAcquireRequest(key, 'b'), shortTimeout)),
+      ...keys.map((key) => store.release(makeGrant(key, 'a'), shortTimeout)),
+      ...keys.map((key) => store.withdraw(key, 'c', shortTimeout)),
+      ...keys.map((key) => store.revoke(key, {}, shortTimeout)),
     ]
-    for (const error of await Promise.all(asked.map((promise) => expectRejection(promise)))) {
+    for (const error of await Promise.all(operations.map((operation) => expectRejection(operation)))) {
       expect(error).toMatchObject({ outcome: 'none' })
     }
+
+    // The rows are still locked, so this would fail if the operations had left the two connections waiting for them.
     await acquireOrThrow(store, uniqueName(), 'a')
+
     await Promise.all(locks.map((lock) => lock.end()))
     for (const key of keys) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
   })
 
-  it('a long transaction on the same pool does not end a lease', async () => {
-    const pool = bench.createPool({ connectionLimit: 2 })
+  it('a lease is renewed while the application keeps a transaction open on the same pool', async () => {
+    const pool = fixture.createPool({ connectionLimit: 2 })
     const leases = createLeases({ store: mysqlStore(pool), ttlMs: 60_000, renewEveryMs: 500 })
     const key = uniqueName()
+
     await leases.hold(key, async ({ signal, grant }) => {
       const tx = await pool.getConnection()
       await tx.beginTransaction()
-      await tx.query('SELECT * FROM holdfast_lease') // an old snapshot
-      const store = bench.createStore()
-      const { heldMs = 0 } = (await store.inspect(key)) ?? {}
-      await waitUntil('a renewal', async () => (await readRenewedAfterMs(store, key)) > heldMs + 500)
-      expect(await store.inspect(key)).toMatchObject({ state: 'held', token: grant.token })
+      await tx.query('SELECT * FROM holdfast_lease') // The transaction keeps a snapshot from before the renewal.
+
+      const observer = fixture.createStore()
+      const { heldMs = 0 } = (await observer.inspect(key)) ?? {}
+      await waitUntil('a renewal', async () => (await readRenewedAfterMs(observer, key)) > heldMs + 500)
+      expect(await observer.inspect(key)).toMatchObject({ state: 'held', token: grant.token })
+
       await tx.commit()
       tx.release()
       expect(signal.aborted).toBe(false)
@@ -239,195 +264,222 @@ describe('rows that another transaction has locked', () => {
 })
 
 describe('pools', () => {
-  const bench = asInstalled
+  const fixture = defaultFixture
 
-  it('without a free connection a call rejects with outcome none and names the pool; later calls work', async () => {
-    const pool = bench.createPool({ connectionLimit: 1 })
-    const store = bench.createStore({}, pool)
+  it('without a free connection, a call rejects with outcome none and names the pool, and later calls work', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const store = fixture.createStore({}, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
-    const taken = await pool.getConnection()
-    for (const ask of [
+
+    const onlyConnection = await pool.getConnection()
+    for (const operation of [
       () => store.acquire(makeAcquireRequest(uniqueName(), 'b'), { timeoutMs: 100 }),
       () => store.release(makeGrant(key, 'a'), { timeoutMs: 100 }),
       () => store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 100 }),
       () => store.inspect(key, { timeoutMs: 100 }),
     ]) {
-      expect(await expectRejection(ask())).toMatchObject({
+      expect(await expectRejection(operation())).toMatchObject({
         outcome: 'none',
         message: expect.stringMatching(/was not sent|not sent/),
       })
     }
-    taken.release()
+
+    onlyConnection.release()
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-    const impatient = bench.createPool({ connectionLimit: 1, waitForConnections: false })
-    const held = await impatient.getConnection()
-    const error = await expectRejection(bench.createStore({}, impatient).acquire(makeAcquireRequest(uniqueName(), 'a')))
+
+    // This pool fails immediately instead of queueing the request.
+    const failFastPool = fixture.createPool({ connectionLimit: 1, waitForConnections: false })
+    const failFastConnection = await failFastPool.getConnection()
+    const failFastStore = fixture.createStore({}, failFastPool)
+    const error = await expectRejection(failFastStore.acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/its own pool/) })
-    held.release()
+    failFastConnection.release()
   })
 
-  it('with one connection hundreds of operations and a waiting client succeed', async () => {
-    const pool = bench.createPool({ connectionLimit: 1 })
-    const store = bench.createStore({}, pool)
+  it('a pool of one connection is enough for hundreds of operations and a waiting client', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const store = fixture.createStore({}, pool)
     const keys = Array.from({ length: 300 }, () => uniqueName())
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const leases = createLeases({ store: mysqlStore(pool), closeStore: false })
-    const waits = leases.acquire(keys[0] ?? '', { waitMs: 20_000 })
-    expect(
-      (await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))).every(({ is }) => is === 'renewed'),
-    ).toBe(true)
+    const waitingAcquire = leases.acquire(keys[0] ?? '', { waitMs: 20_000 })
+
+    const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
+    expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
+
     await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
-    await (await waits).release()
+    const lease = await waitingAcquire
+    await lease.release()
     await leases.close()
   })
 
-  it('a closed pool, an unreachable server and a refused login reject with outcome none', async () => {
-    const pool = bench.server.pool()
+  it('with a closed pool, an unreachable server or failed authentication, a call rejects with outcome none', async () => {
+    const pool = fixture.server.pool()
     const store = mysqlStore(pool)
     await acquireOrThrow(store, uniqueName(), 'a')
     await pool.end()
-    expect(await expectRejection(store.acquire(makeAcquireRequest(uniqueName(), 'a')))).toMatchObject({
-      outcome: 'none',
-    })
-    const nowhere = bench.createPool({ port: await freePort() })
-    const error = await expectRejection(bench.createStore({}, nowhere).acquire(makeAcquireRequest(uniqueName(), 'a')))
-    expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/cannot be reached/) })
-    const stranger = await expectRejection(
-      bench.createStore({}, bench.createPool({ user: 'nobody', password: 'x' })).inspect('x'),
-    )
-    expect(stranger).toMatchObject({ outcome: 'none', message: expect.stringMatching(/user and password/) })
+    const closedPoolError = await expectRejection(store.acquire(makeAcquireRequest(uniqueName(), 'a')))
+    expect(closedPoolError).toMatchObject({ outcome: 'none' })
+
+    const unreachableStore = fixture.createStore({}, fixture.createPool({ port: await freePort() }))
+    const unreachableError = await expectRejection(unreachableStore.acquire(makeAcquireRequest(uniqueName(), 'a')))
+    expect(unreachableError).toMatchObject({ outcome: 'none', message: expect.stringMatching(/cannot be reached/) })
+
+    const unknownUserStore = fixture.createStore({}, fixture.createPool({ user: 'nobody', password: 'x' }))
+    const authenticationError = await expectRejection(unknownUserStore.inspect('x'))
+    expect(authenticationError).toMatchObject({ outcome: 'none', message: expect.stringMatching(/user and password/) })
   })
 
-  it('a server that hangs: the call rejects with outcome unknown, and its connection is not used again', async () => {
-    const proxy = await bench.startProxy()
-    const store = bench.createStore({}, bench.createPool({ port: proxy.port, connectionLimit: 1 }))
+  it('if the server hangs, the call rejects with outcome unknown, and its connection is not used again', async () => {
+    const proxy = await fixture.startProxy()
+    const store = fixture.createStore({}, fixture.createPool({ port: proxy.port, connectionLimit: 1 }))
     const key = uniqueName()
     // Another store acquires: a store's first write starts a pruning pass, which would take the only connection.
-    await acquireOrThrow(bench.createStore(), key, 'a')
-    await store.inspect(key)
+    await acquireOrThrow(fixture.createStore(), key, 'a')
+    await store.inspect(key) // Opens the connection.
+
     proxy.hang()
-    expect(await expectRejection(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 200 }))).toMatchObject(
-      {
-        outcome: 'unknown',
-      },
-    )
+    const error = await expectRejection(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 200 }))
+    expect(error).toMatchObject({ outcome: 'unknown' })
+
     proxy.heal()
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
   })
 })
 
-describe('a lost reply', () => {
-  const bench = asInstalled
+describe('a lost response', () => {
+  const fixture = defaultFixture
 
-  it('the repeated renewal or release succeeds', async () => {
-    const proxy = await bench.startProxy()
+  // Each time, the proxy drops the response, the test waits until the server has applied the operation, and the clock
+  // then skips to the call's timeout.
+  it('if the response to a renewal or a release is lost, its outcome is unknown, and a retry succeeds', async () => {
+    const proxy = await fixture.startProxy()
     const clock = createSkippingClock()
-    const near = bench.createStore({ clock }, bench.createPool({ port: proxy.port, connectionLimit: 1 }))
-    const far = bench.createStore()
+    const proxiedStore = fixture.createStore({ clock }, fixture.createPool({ port: proxy.port, connectionLimit: 1 }))
+    const directStore = fixture.createStore()
     const key = uniqueName()
-    const token = await acquireOrThrow(near, key, 'a', { ttlMs: 600_000 })
-    const renew = (ttlMs = HOUR_MS, timeoutMs = 10_000) => near.renew([{ key, claim: 'a', ttlMs }], { timeoutMs })
+    const token = await acquireOrThrow(proxiedStore, key, 'a', { ttlMs: 600_000 })
+    const renew = (ttlMs = HOUR_MS, timeoutMs = 10_000) =>
+      proxiedStore.renew([{ key, claim: 'a', ttlMs }], { timeoutMs })
+
     /**
-     * Runs each operation twice on the connection, so that its statement is prepared: otherwise that reply would be
-     * lost.
+     * Runs each operation twice on the connection, so that its statement is prepared. Otherwise the proxy would drop
+     * the response to the preparation, and the operation would never be sent.
      */
-    const warmUp = async () => {
+    const prepareStatements = async () => {
       for (const claim of ['one', 'two']) {
-        const warm = uniqueName()
-        await acquireOrThrow(near, warm, claim)
-        await renew(1)
-        await near.release(makeGrant(warm, claim))
+        const warmUpKey = uniqueName()
+        await acquireOrThrow(proxiedStore, warmUpKey, claim)
+        await renew(1) // A shorter TTL leaves the lease unchanged.
+        await proxiedStore.release(makeGrant(warmUpKey, claim))
       }
     }
-    await warmUp()
+
+    await prepareStatements()
     proxy.swallowReplies()
-    const renewal = expectRejection(renew(HOUR_MS, HOUR_MS))
-    await waitUntil('the change', async () => ((await far.inspect(key))?.remainingMs ?? 0) > 600_000)
+    const renewalError = expectRejection(renew(HOUR_MS, HOUR_MS))
+    await waitUntil('the renewal', async () => ((await directStore.inspect(key))?.remainingMs ?? 0) > 600_000)
     clock.skip(HOUR_MS)
-    expect(await renewal).toMatchObject({ outcome: 'unknown' })
+    expect(await renewalError).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
     expect(await renew()).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
-    await warmUp()
+
+    await prepareStatements() // The timeout has replaced the connection.
     proxy.swallowReplies()
-    const release = expectRejection(near.release(makeGrant(key, 'a', token), { timeoutMs: HOUR_MS }))
-    await waitUntil('the change', async () => (await far.inspect(key))?.state === 'free')
+    const releaseError = expectRejection(proxiedStore.release(makeGrant(key, 'a', token), { timeoutMs: HOUR_MS }))
+    await waitUntil('the release', async () => (await directStore.inspect(key))?.state === 'free')
     clock.skip(HOUR_MS)
-    expect(await release).toMatchObject({ outcome: 'unknown' })
+    expect(await releaseError).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
-    expect(await near.release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
+    expect(await proxiedStore.release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
   })
 })
 
 describe('the clock of the server', () => {
-  const bench = MysqlFixture.forSuite({ stepped: true })
+  const fixture = MysqlFixture.forSuite({ stepped: true })
 
-  it('forward by an hour a lease expires, back by an hour it stays held, and tokens always rise', async () => {
-    const [store, pruning] = [bench.createStore(), bench.createStore({ table: 'pruned' })]
-    // Under faketime, creating the tables can take longer than an acquire may.
-    for (const each of [store, pruning]) await each.install()
-    const [key, held] = [uniqueName(), uniqueName()]
+  it("a lease expires if the server's clock jumps forward, stays held if it jumps back, and tokens always rise", async () => {
+    const store = fixture.createStore()
+    const prunedStore = fixture.createStore({ table: 'pruned' })
+    // Under faketime, creating the tables can take longer than the timeout of an acquire.
+    for (const newStore of [store, prunedStore]) await newStore.install()
+    const key = uniqueName()
+    const heldKey = uniqueName()
     const tokens = [await acquireOrThrow(store, key, 'a', { ttlMs: 60_000 })]
-    bench.server.setClock(3_600)
+
+    // The clock jumps an hour ahead. Tokens come from the clock, so the next ones are an hour ahead too.
+    fixture.server.setClock(3_600)
     expect(await store.renew([{ key, claim: 'a', ttlMs: 60_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
     tokens.push(await acquireOrThrow(store, key, 'b', { ttlMs: 60_000 }))
-    await acquireOrThrow(store, held, 'a', { ttlMs: 60_000 })
-    const names = ['k', 'l', 'm']
-    const pruned = await Promise.all(names.map((name) => acquireOrThrow(pruning, name, 'a')))
-    await Promise.all(names.map((name) => pruning.release(makeGrant(name, 'a'))))
-    expect(await pruning.prune({ olderThanMs: 0 })).toBe(3)
-    bench.server.setClock(-3_600)
-    const again = await Promise.all(names.map((name) => acquireOrThrow(pruning, name, 'b')))
-    expect(Math.min(...again)).toBeGreaterThan(Math.max(...pruned))
-    expect(await store.acquire(makeAcquireRequest(held, 'b'))).toMatchObject({ because: 'held' })
-    expect(await store.renew([{ key: held, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
+    await acquireOrThrow(store, heldKey, 'a', { ttlMs: 60_000 })
+
+    // Pruning deletes the rows that have such tokens.
+    const prunedKeys = ['k', 'l', 'm']
+    const tokensBeforePrune = await Promise.all(prunedKeys.map((name) => acquireOrThrow(prunedStore, name, 'a')))
+    await Promise.all(prunedKeys.map((name) => prunedStore.release(makeGrant(name, 'a'))))
+    expect(await prunedStore.prune({ olderThanMs: 0 })).toBe(3)
+
+    // The clock jumps back by two hours, to an hour behind the real time.
+    fixture.server.setClock(-3_600)
+    const tokensAfterPrune = await Promise.all(prunedKeys.map((name) => acquireOrThrow(prunedStore, name, 'b')))
+    expect(Math.min(...tokensAfterPrune)).toBeGreaterThan(Math.max(...tokensBeforePrune))
+    expect(await store.acquire(makeAcquireRequest(heldKey, 'b'))).toMatchObject({ because: 'held' })
+    expect(await store.renew([{ key: heldKey, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
+
     for (const claim of ['c', 'd']) {
       await store.release(makeGrant(key, (await store.inspect(key))?.claim ?? ''))
       tokens.push(await acquireOrThrow(store, key, claim))
     }
     expect([...tokens].sort((a, b) => a - b)).toEqual(tokens)
     expect(new Set(tokens).size).toBe(tokens.length)
-    bench.server.setClock(0)
+
+    fixture.server.setClock(0)
   })
 })
 
 describe('a binary log', () => {
-  const bench = MysqlFixture.forSuite({ args: ['--log-bin', '--binlog-format=STATEMENT', '--server-id=1'] })
+  // The procedures run at READ COMMITTED, where the server cannot log writes in the STATEMENT format.
+  const fixture = MysqlFixture.forSuite({ args: ['--log-bin', '--binlog-format=STATEMENT', '--server-id=1'] })
 
-  it('the format STATEMENT is refused with advice, MIXED works, and a read-only server is named', async () => {
-    const error = await expectRejection(bench.createStore().acquire(makeAcquireRequest(uniqueName(), 'a')))
-    expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/binlog_format is STATEMENT/) })
-    await bench.sharedPool.query("SET GLOBAL binlog_format = 'MIXED'")
-    const store = bench.createStore({}, bench.createPool())
+  it('binlog_format STATEMENT and a read-only server cause errors that name them, and MIXED works', async () => {
+    const formatError = await expectRejection(fixture.createStore().acquire(makeAcquireRequest(uniqueName(), 'a')))
+    expect(formatError).toMatchObject({ outcome: 'none', message: expect.stringMatching(/binlog_format is STATEMENT/) })
+
+    // The global setting applies only to new sessions, so the store needs a new pool.
+    await fixture.sharedPool.query("SET GLOBAL binlog_format = 'MIXED'")
+    const store = fixture.createStore({}, fixture.createPool())
     const keys = [uniqueName(), uniqueName(), uniqueName()]
     await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
-    await bench.sharedPool.query("CREATE USER app@'%'")
-    await bench.sharedPool.query("GRANT ALL ON test.* TO app@'%'")
-    await bench.sharedPool.query('SET GLOBAL read_only = 1')
-    const refused = await expectRejection(
-      bench.createStore({}, bench.createPool({ user: 'app' })).acquire(makeAcquireRequest(uniqueName(), 'a')),
+
+    // read_only does not restrict root, so this needs an ordinary user.
+    await fixture.sharedPool.query("CREATE USER app@'%'")
+    await fixture.sharedPool.query("GRANT ALL ON test.* TO app@'%'")
+    await fixture.sharedPool.query('SET GLOBAL read_only = 1')
+    const readOnlyError = await expectRejection(
+      fixture.createStore({}, fixture.createPool({ user: 'app' })).acquire(makeAcquireRequest(uniqueName(), 'a')),
     )
-    expect(refused).toMatchObject({ outcome: 'none', message: expect.stringMatching(/replica or read-only/) })
+    expect(readOnlyError).toMatchObject({ outcome: 'none', message: expect.stringMatching(/replica or read-only/) })
   })
 })
 
-/** Repeats a call until the pool has replaced its broken connections. */
-async function settled<T>(ask: () => Promise<T>): Promise<T> {
-  let answer: { value: T } | undefined
-  await waitUntil('an answer', async () => {
+/** Retries a call after each StoreError, until the pool has replaced its broken connections. */
+async function retryUntilConnected<T>(call: () => Promise<T>): Promise<T> {
+  let response: { value: T } | undefined
+  await waitUntil('a response', async () => {
     try {
-      answer = { value: await ask() }
+      response = { value: await call() }
     } catch (error) {
       if (!(error instanceof StoreError)) throw error
     }
-    return answer !== undefined
+    return response !== undefined
   })
-  return (answer as unknown as { value: T }).value
+  return (response as unknown as { value: T }).value
 }
 
-/** Kills all other sessions and returns their number. */
-async function killSessions(pool: Pool): Promise<number> {
+/** Returns the number of sessions that it found. */
+async function killOtherSessions(pool: Pool): Promise<number> {
   const [rows] = await pool.query<RowDataPacket[]>(
     "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user = 'root'",
   )

@@ -1,4 +1,5 @@
-// The migration tools of ORMs, with the settings that docs/guides/orms.md gives. Prisma's need its native engine here.
+// Checks which migration tools of ORMs drop Holdfast's tables, with the settings that docs/guides/orms.md recommends.
+// Prisma's tools are left out, because on MySQL they need its native engine.
 import type { RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
@@ -6,30 +7,41 @@ import { IGNORE_HOLDFAST_TABLES, type MigrationTool, runMigrationTool } from '..
 import { acquireOrThrow, MysqlFixture, uniqueName } from '../harness.js'
 
 describe.runIf(process.env.HOLDFAST_SOAK)('on MySQL', () => {
-  const bench = MysqlFixture.forSuite()
+  const fixture = MysqlFixture.forSuite()
 
   it.each<[MigrationTool, string, object, boolean]>([
-    ['drizzle-kit push', 'their own', {}, true],
-    ['drizzle-kit push', 'the same', IGNORE_HOLDFAST_TABLES, true],
-    ['synchronize of TypeORM', 'their own', {}, true],
-    ['synchronize of TypeORM', 'the same', {}, true],
-    ['dropSchema of TypeORM', 'their own', {}, true],
-    ['dropSchema of TypeORM', 'the same', {}, false],
+    ['drizzle-kit push', 'a separate', {}, true],
+    ['drizzle-kit push', 'the shared', IGNORE_HOLDFAST_TABLES, true],
+    ['synchronize of TypeORM', 'a separate', {}, true],
+    ['synchronize of TypeORM', 'the shared', {}, true],
+    ['dropSchema of TypeORM', 'a separate', {}, true],
+    ['dropSchema of TypeORM', 'the shared', {}, false],
   ])(
-    '%s, with the tables in %s database and the settings %j, leaves them alone: %s',
-    async (tool, place, settings, survives) => {
-      const shop = uniqueName('shop')
-      const database = place === 'the same' ? shop : uniqueName('own')
-      for (const name of new Set([shop, database])) await bench.sharedPool.query(`CREATE DATABASE ${name}`)
-      const store = mysqlStore(bench.createPool(), { database })
+    "after %s, with Holdfast's tables in %s database and the settings %j, all of them remain: %s",
+    async (tool, location, settings, tablesSurvive) => {
+      const appDatabase = uniqueName('shop')
+      const holdfastDatabase = location === 'the shared' ? appDatabase : uniqueName('own')
+      for (const name of new Set([appDatabase, holdfastDatabase]))
+        await fixture.sharedPool.query(`CREATE DATABASE ${name}`)
+
+      const store = mysqlStore(fixture.createPool(), { database: holdfastDatabase })
       await acquireOrThrow(store, 'report', 'first').finally(() => store.close())
-      await mysqlFence({ database }).install(bench.sharedPool)
-      const tables = async (name: string, pattern: string) =>
-        (await bench.sharedPool.query<RowDataPacket[]>(`SHOW TABLES FROM ${name} LIKE ?`, [pattern]))[0].length
-      const before = await tables(database, 'holdfast%')
-      const output = await runMigrationTool(tool, `mysql://root@127.0.0.1:${bench.server.port}/${shop}`, settings)
-      expect(await tables(shop, 'notes'), output).toBe(1)
-      expect((await tables(database, 'holdfast%')) === before).toBe(survives)
+      await mysqlFence({ database: holdfastDatabase }).install(fixture.sharedPool)
+
+      const countTables = async (name: string, pattern: string) =>
+        (await fixture.sharedPool.query<RowDataPacket[]>(`SHOW TABLES FROM ${name} LIKE ?`, [pattern]))[0].length
+      const countBefore = await countTables(holdfastDatabase, 'holdfast%')
+
+      const output = await runMigrationTool(
+        tool,
+        `mysql://root@127.0.0.1:${fixture.server.port}/${appDatabase}`,
+        settings,
+      )
+
+      // The tool has run if it created the application's table.
+      expect(await countTables(appDatabase, 'notes'), output).toBe(1)
+      const countAfter = await countTables(holdfastDatabase, 'holdfast%')
+      expect(countAfter === countBefore, `${countAfter} of ${countBefore} tables remain`).toBe(tablesSurvive)
     },
   )
 })

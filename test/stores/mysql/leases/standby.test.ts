@@ -9,12 +9,16 @@ import { VirtualClock } from '../../../../src/testing/index.js'
 it.each([
   { claim: `standby${LEADER_CLAIM_SUFFIX}`, polls: 0 },
   { claim: 'waiter', polls: 1 },
-])('the watch of the claim $claim schedules $polls polls', async ({ claim, polls }) => {
+])('watching a key for the claim $claim schedules $polls polls', async ({ claim, polls }) => {
   // The time never advances, so the pool never connects.
-  const [pool, clock] = [createPool({}), new VirtualClock()]
+  const pool = createPool({})
+  const clock = new VirtualClock()
   const store = mysqlStore(pool, { clock })
+
   store.watch('k', { claim, signal: new AbortController().signal })
+
   expect(clock.pending).toBe(polls)
+
   await store.close()
   await pool.end()
 })

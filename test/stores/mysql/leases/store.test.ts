@@ -1,5 +1,5 @@
-// The MySQL store and its server: pools, settings of the session, names and creation of tables, rights, errors, tokens,
-// pruning, batches.
+// Tests how the MySQL store works with its pool and server: invalid arguments, session settings, the names and creation
+// of tables, privileges, errors, the range of tokens, pruning and batches.
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { freemem } from 'node:os'
@@ -27,16 +27,25 @@ import {
   uniqueName,
 } from '../harness.js'
 
-const bench = MysqlFixture.forSuite()
+const ER_DBACCESS_DENIED_ERROR = 1044
+const ER_ACCESS_DENIED_ERROR = 1045
+const ER_BAD_DB_ERROR = 1049
+const ER_TABLEACCESS_DENIED_ERROR = 1142
+const ER_OPTION_PREVENTS_STATEMENT = 1290
+const ER_SP_DOES_NOT_EXIST = 1305
+const ER_PROCACCESS_DENIED_ERROR = 1370
+
+const fixture = MysqlFixture.forSuite()
 
 describe('arguments', () => {
-  it('anything but a pool of mysql2 is refused, with advice', async () => {
-    const at = { host: '127.0.0.1', port: bench.server.port, user: 'root', database: 'test' }
-    const callbacks = createCallbackPool(at)
-    const connection = await connect(at)
-    const callbackConnection = createConnection(at)
+  it('mysqlStore accepts each kind of mysql2 pool, and rejects anything else with advice', async () => {
+    const config = { host: '127.0.0.1', port: fixture.server.port, user: 'root', database: 'test' }
+    const callbackPool = createCallbackPool(config)
+    const connection = await connect(config)
+    const callbackConnection = createConnection(config)
     const cluster = (await import('mysql2/promise')).createPoolCluster()
-    const cases: [unknown, RegExp][] = [
+
+    const invalidPools: [unknown, RegExp][] = [
       [callbackConnection, /a single connection/],
       [(await import('mysql2')).createPoolCluster(), /PoolCluster/],
       [connection, /a single connection/],
@@ -46,23 +55,25 @@ describe('arguments', () => {
       [{}, /does not wrap a mysql2 pool/],
       ['mysql://db', /must be a pool/],
     ]
-    for (const [pool, message] of cases) {
+    for (const [pool, message] of invalidPools) {
       expect(() => mysqlStore(pool as Pool)).toThrow(message)
       expect(() => mysqlStore(pool as Pool)).toThrow(InvalidArgumentError)
     }
-    await acquireOrThrow(bench.createStore({}, callbacks.promise() as unknown as Pool), uniqueName(), 'a')
-    await acquireOrThrow(mysqlStore(callbacks), uniqueName(), 'a')
-    const wrapped: MysqlPool = { pool: bench.sharedPool.pool }
-    await acquireOrThrow(mysqlStore(wrapped), uniqueName(), 'a')
-    callbacks.end()
+
+    await acquireOrThrow(fixture.createStore({}, callbackPool.promise() as unknown as Pool), uniqueName(), 'a')
+    await acquireOrThrow(mysqlStore(callbackPool), uniqueName(), 'a')
+    const wrappedPool: MysqlPool = { pool: fixture.sharedPool.pool }
+    await acquireOrThrow(mysqlStore(wrappedPool), uniqueName(), 'a')
+
+    callbackPool.end()
     callbackConnection.end()
     await connection.end()
     await cluster.end()
   })
 
-  it('invalid options are refused', () => {
-    const pool = bench.createPool()
-    const wrong: [object, RegExp][] = [
+  it('mysqlStore rejects invalid options', () => {
+    const pool = fixture.createPool()
+    const invalidOptions: [object, RegExp][] = [
       [{ table: '' }, /table must be a valid MySQL name/],
       [{ table: 'a\0b' }, /table must be a valid MySQL name/],
       [{ table: '\u{1F600}' }, /table must be a valid MySQL name/],
@@ -71,26 +82,24 @@ describe('arguments', () => {
       [{ retentionMs: -1 }, /retentionMs must be/],
       [{ endedRetentionMs: Number.NaN }, /endedRetentionMs must be/],
     ]
-    for (const [options, message] of wrong) expect(() => mysqlStore(pool, options)).toThrow(message)
+
+    for (const [options, message] of invalidOptions) expect(() => mysqlStore(pool, options)).toThrow(message)
   })
 
-  it('a claim that is longer than its column is refused', async () => {
-    const error = await expectRejection(bench.createStore().acquire(makeAcquireRequest(uniqueName(), 'x'.repeat(256))))
+  it('a claim is rejected if it is longer than its column of 255 bytes', async () => {
+    const error = await expectRejection(
+      fixture.createStore().acquire(makeAcquireRequest(uniqueName(), 'x'.repeat(256))),
+    )
     expect(error).toBeInstanceOf(InvalidArgumentError)
-    await acquireOrThrow(bench.createStore(), uniqueName(), 'x'.repeat(255))
+
+    await acquireOrThrow(fixture.createStore(), uniqueName(), 'x'.repeat(255))
   })
 
-  it('server versions without the required features are refused', () => {
-    for (const version of [
-      '8.0.36',
-      '8.4.0',
-      '9.1.0',
-      '10.6.0-MariaDB',
-      '5.5.5-10.11.6-MariaDB-log',
-      '11.4.2-MariaDB',
-    ]) {
-      checkVersion(version)
-    }
+  it('servers older than MySQL 8.0 or MariaDB 10.6 are rejected', () => {
+    // MariaDB may report its version with the prefix 5.5.5.
+    const supported = ['8.0.36', '8.4.0', '9.1.0', '10.6.0-MariaDB', '5.5.5-10.11.6-MariaDB-log', '11.4.2-MariaDB']
+    for (const version of supported) checkVersion(version)
+
     for (const version of ['5.7.44', '10.5.9-MariaDB', '5.5.5-10.3.1-MariaDB']) {
       expect(() => checkVersion(version)).toThrow(/MySQL 8.0 or newer, or MariaDB 10.6/)
     }
@@ -99,7 +108,7 @@ describe('arguments', () => {
 
 describe('sessions', () => {
   /** Settings that an application may have made in its sessions. */
-  const sessions: Record<string, string[]> = {
+  const sessionSettings: Record<string, string[]> = {
     'autocommit off': ['SET autocommit = 0'],
     'REPEATABLE READ': ['SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ'],
     SERIALIZABLE: ['SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE'],
@@ -108,77 +117,98 @@ describe('sessions', () => {
     'not strict': ["SET SESSION sql_mode = ''"],
     ...(isMysql
       ? {}
-      : { 'as in Oracle': ["SET SESSION sql_mode = 'ORACLE,SIMULTANEOUS_ASSIGNMENT,PAD_CHAR_TO_FULL_LENGTH'"] }),
+      : { 'Oracle mode': ["SET SESSION sql_mode = 'ORACLE,SIMULTANEOUS_ASSIGNMENT,PAD_CHAR_TO_FULL_LENGTH'"] }),
     latin1: ['SET NAMES latin1'],
     'three-byte utf8': ['SET NAMES utf8mb3'],
-    'another zone': ["SET time_zone = '-11:30'"],
+    'another time zone': ["SET time_zone = '-11:30'"],
     'chained commits': ['SET completion_type = 1'],
-    'short of rows': [
+    'limits on rows, time and updates': [
       'SET sql_select_limit = 1',
       isMysql ? 'SET max_execution_time = 30000' : 'SET max_statement_time = 30',
       'SET sql_safe_updates = 1',
     ],
   }
-  for (const [name, settings] of Object.entries(sessions)) {
-    it(`the store works and does not change the session: ${name}`, async () => {
-      const pool = bench.createPool({ connectionLimit: 3 })
+
+  for (const [name, statements] of Object.entries(sessionSettings)) {
+    it(`the store works, and leaves the session's settings unchanged: ${name}`, async () => {
+      const pool = fixture.createPool({ connectionLimit: 3 })
       pool.on('connection', (connection) => {
-        const raw = connection as unknown as { query(sql: string): void }
-        for (const sql of settings) raw.query(sql)
+        const callbackConnection = connection as unknown as { query(sql: string): void }
+        for (const sql of statements) callbackConnection.query(sql)
       })
-      const transaction = isMysql
+      const transactionVariables = isMysql
         ? '@@transaction_isolation, @@transaction_read_only'
         : '@@tx_isolation, @@tx_read_only, @@in_transaction'
-      const look = `SELECT @@autocommit, ${transaction}, @@sql_mode, @@character_set_client, @@time_zone,
+      const settingsSql = `SELECT @@autocommit, ${transactionVariables}, @@sql_mode, @@character_set_client, @@time_zone,
         @@innodb_lock_wait_timeout, @@completion_type`
-      const read = async () => (await pool.query<RowDataPacket[]>(look))[0][0]
-      const before = await read()
-      const store = bench.createStore({}, pool)
+      const readSettings = async () => (await pool.query<RowDataPacket[]>(settingsSql))[0][0]
+      const settingsBefore = await readSettings()
+      const store = fixture.createStore({}, pool)
+      // The sql_mode affects quotes and backslashes, and the character set affects the other characters.
       const key = `${uniqueName()} 'ä"\\\u{1F600}`
+
+      // Acquires a key, retries that, acquires a batch, and queues a waiter.
       const token = await acquireOrThrow(store, key, 'a', { holder: 'é\u{1F600}' })
       await acquireOrThrow(store, key, 'a')
-      await Promise.all(['b', 'c', 'd'].map((end) => acquireOrThrow(store, key + end, 'a')))
+      await Promise.all(['b', 'c', 'd'].map((suffix) => acquireOrThrow(store, key + suffix, 'a')))
       expect(await store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))).toMatchObject({
         because: 'held',
         holder: 'é\u{1F600}',
         token,
       })
-      expect(await store.renew([key, `${key}b`].map((one) => ({ key: one, claim: 'a', ttlMs: HOUR_MS })))).toEqual([
+
+      const renewals = [key, `${key}b`].map((heldKey) => ({ key: heldKey, claim: 'a', ttlMs: HOUR_MS }))
+      expect(await store.renew(renewals)).toEqual([
         { is: 'renewed', ttlMs: HOUR_MS },
         { is: 'renewed', ttlMs: HOUR_MS },
       ])
-      expect(await bench.createStore().inspect(key)).toMatchObject({
+
+      // A session with default settings sees the same data.
+      expect(await fixture.createStore().inspect(key)).toMatchObject({
         key,
         claim: 'a',
         waiters: [{ holder: 'holder of b' }],
       })
+
       expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       await store.withdraw(key, 'c')
       expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'granted' })
       expect(await store.acquire(makeAcquireRequest(key, 'c'))).toMatchObject({ because: 'ended' })
-      for (const claim of ['e', 'f', 'g']) {
-        await store.release(makeGrant(`${key}d`, claim === 'e' ? 'a' : claim === 'f' ? 'e' : 'f'))
-        const back = 'UPDATE holdfast_lease SET token = token - 7200000000 WHERE lease_key = ?' // as if it had been granted two hours ago
-        await bench.sharedPool.query(back, [Buffer.from(`${key}d`)])
+
+      // Releases and acquires one key repeatedly, which on MariaDB uses the fast path.
+      for (const [previousClaim, claim] of [
+        ['a', 'e'],
+        ['e', 'f'],
+        ['f', 'g'],
+      ] as const) {
+        await store.release(makeGrant(`${key}d`, previousClaim))
+        // A token is a time in microseconds, so the previous lease now seems to have been granted two hours ago.
+        const backdateSql = 'UPDATE holdfast_lease SET token = token - 7200000000 WHERE lease_key = ?'
+        await fixture.sharedPool.query(backdateSql, [Buffer.from(`${key}d`)])
         await acquireOrThrow(store, `${key}d`, claim)
-        expect((await bench.createStore().inspect(`${key}d`))?.remainingMs).toBeGreaterThan(HOUR_MS / 2)
+        expect((await fixture.createStore().inspect(`${key}d`))?.remainingMs).toBeGreaterThan(HOUR_MS / 2)
       }
-      const keys: string[] = []
-      for await (const record of store.list({ prefix: key })) keys.push(record.key)
-      expect(keys).toEqual([key, `${key}b`, `${key}c`, `${key}d`])
-      expect(await read()).toEqual(before)
+
+      const listedKeys: string[] = []
+      for await (const record of store.list({ prefix: key })) listedKeys.push(record.key)
+      expect(listedKeys).toEqual([key, `${key}b`, `${key}c`, `${key}d`])
+
+      expect(await readSettings()).toEqual(settingsBefore)
     })
   }
 
-  it('a connection with an open transaction is refused, and the transaction not changed', async () => {
-    const pool = bench.createPool({ connectionLimit: 1 })
-    const store = bench.createStore({}, pool)
+  it('a call rejects on a connection with an open transaction, and does not roll that transaction back', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const store = fixture.createStore({}, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
+    // `pool.query` returns the only connection to the pool while its transaction is open.
     await pool.query('CREATE TABLE IF NOT EXISTS mine (n INT)')
     await pool.query('START TRANSACTION')
     await pool.query('INSERT INTO mine VALUES (1)')
+
     const error = await expectRejection(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]))
+
     expect(error).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/returned to the pool with an open transaction/),
@@ -187,28 +217,34 @@ describe('sessions', () => {
     expect((await pool.query<RowDataPacket[]>('SELECT * FROM mine'))[0]).toHaveLength(1)
   })
 
-  it.skipIf(isMysql)('when the fast path gets such a connection, the lease is acquired over another one', async () => {
-    const pool = bench.createPool({ connectionLimit: 1 })
-    const store = bench.createStore({}, pool)
+  it.skipIf(isMysql)('if the fast path finds an open transaction, it acquires on another connection', async () => {
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const store = fixture.createStore({}, pool)
     const key = uniqueName()
+    // The store uses the fast path for a key that it has released.
     await acquireOrThrow(store, key, 'a')
     await store.release(makeGrant(key, 'a'))
-    await waitUntil('the plain way', async () => {
+    await waitUntil('the fast path', async () => {
       await acquireOrThrow(store, key, uniqueName('claim'))
       const { claim = '' } = (await store.inspect(key)) ?? {}
       await store.release(makeGrant(key, claim))
       return true
     })
+
     await pool.query('START TRANSACTION')
-    await store.acquire(makeAcquireRequest(key, 'b')) // destroys the connection, which rolls the transaction back
-    expect(await bench.createStore().inspect(key)).toMatchObject({ claim: 'b', state: 'held' })
+    // The UPDATE runs inside that transaction. The store destroys the connection, which rolls it back, and retries.
+    await store.acquire(makeAcquireRequest(key, 'b'))
+
+    expect(await fixture.createStore().inspect(key)).toMatchObject({ claim: 'b', state: 'held' })
   })
 })
 
-describe('tables and rights', () => {
-  it('when creating the tables takes too long, the call rejects with a temporary error and the next one works', async () => {
-    const store = bench.createStore({ table: uniqueName('late'), clock: createLateClock() })
+describe('tables, privileges and errors', () => {
+  it('if creating the tables takes too long, the call rejects with a temporary error, and the next works', async () => {
+    const store = fixture.createStore({ table: uniqueName('late'), clock: createLateClock() })
+
     const error = await expectRejection(store.acquire(makeAcquireRequest('k', 'a')))
+
     expect(error).toMatchObject({
       outcome: 'none',
       permanent: false,
@@ -217,74 +253,91 @@ describe('tables and rights', () => {
     await acquireOrThrow(store, 'k', 'a')
   })
 
-  it('a listing reads only the rows of its prefix, which may be as long as a key', async () => {
+  it('list finds the keys of a prefix without scanning the table, even if the prefix is as long as a key', async () => {
     const table = uniqueName('listed')
+    // The second key has the maximum length, and the third ends in the highest code point.
     const keys = ['a:', 'a:'.padEnd(512, 'x'), 'a:\u{10ffff}']
-    for (const key of keys) await acquireOrThrow(bench.createStore({ table }), key, 'a')
-    const others = Array.from({ length: 2_000 }, (_, n) => [`b:${n}`, 2 ** 52])
-    await bench.sharedPool.query(`INSERT INTO ${table} (lease_key, token) VALUES ?`, [others])
-    const pool = bench.createPool({ connectionLimit: 1 })
+    for (const key of keys) await acquireOrThrow(fixture.createStore({ table }), key, 'a')
+    // Their tokens are ahead of the clock, so pruning keeps these rows.
+    const otherRows = Array.from({ length: 2_000 }, (_, i) => [`b:${i}`, 2 ** 52])
+    await fixture.sharedPool.query(`INSERT INTO ${table} (lease_key, token) VALUES ?`, [otherRows])
+
+    // With a single connection, that session's counters include every row that `list` reads.
+    const pool = fixture.createPool({ connectionLimit: 1 })
     for (const prefix of keys) {
-      const listed: string[] = []
-      for await (const { key } of bench.createStore({ table }, pool).list({ prefix })) listed.push(key)
-      expect(listed).toEqual(keys.filter((key) => key.startsWith(prefix)))
+      const listedKeys: string[] = []
+      for await (const { key } of fixture.createStore({ table }, pool).list({ prefix })) listedKeys.push(key)
+      expect(listedKeys).toEqual(keys.filter((key) => key.startsWith(prefix)))
     }
+
     const [counters] = await pool.query("SHOW SESSION STATUS LIKE 'Handler_read%next'")
-    const reads = (counters as { Value: string }[]).reduce((sum, { Value }) => sum + Number(Value), 0)
-    expect(reads).toBeLessThan(others.length)
+    const rowsRead = (counters as { Value: string }[]).reduce((sum, { Value }) => sum + Number(Value), 0)
+    expect(rowsRead).toBeLessThan(otherRows.length)
   })
 
-  it('row locks of joins name their table for MySQL, in a comment that MariaDB ignores', () => {
-    const locks = mysqlSchema().match(/STRAIGHT_JOIN[^;]*?SKIP LOCKED/g) ?? []
-    expect(locks).toHaveLength(3)
-    for (const lock of locks) expect(lock).toMatch(/FOR UPDATE \/\*!80000 OF key_row \*\/ SKIP LOCKED$/)
+  it('each locking join names the table to lock, in a comment that MySQL runs and MariaDB ignores', () => {
+    const lockingJoins = mysqlSchema().match(/STRAIGHT_JOIN[^;]*?SKIP LOCKED/g) ?? []
+
+    expect(lockingJoins).toHaveLength(3)
+    for (const join of lockingJoins) expect(join).toMatch(/FOR UPDATE \/\*!80000 OF key_row \*\/ SKIP LOCKED$/)
   })
 
-  it('database and table may have any name', async () => {
-    // In a procedure MySQL takes no name with both a backtick and a letter beyond ASCII.
+  it('database and table names may contain quotes, spaces and non-ASCII letters', async () => {
+    // Inside a procedure, MySQL rejects a name that has both a backtick and a non-ASCII letter.
     const options = { database: "our `leases`'s", table: isMysql ? 'Ünd "die\' Tabelle' : 'Ünd "die` Tabelle' }
-    const [one, two] = [bench.createStore(options), bench.createStore({ ...options, table: 'another' })]
+    const store = fixture.createStore(options)
+    const otherTableStore = fixture.createStore({ ...options, table: 'another' })
     const key = uniqueName()
-    await acquireOrThrow(one, key, 'a')
-    await acquireOrThrow(two, key, 'b')
-    expect(await one.inspect(key)).toMatchObject({ claim: 'a' })
-    expect(await one.serverId()).toBe(await bench.createStore(options).serverId())
-    expect(await one.serverId()).not.toBe(await two.serverId())
-    await bench.createPool().query("DROP DATABASE `our ``leases``'s`")
-    await acquireOrThrow(one, key, 'a') // created again
+
+    await acquireOrThrow(store, key, 'a')
+    await acquireOrThrow(otherTableStore, key, 'b')
+
+    expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
+    expect(await store.serverId()).toBe(await fixture.createStore(options).serverId())
+    expect(await store.serverId()).not.toBe(await otherTableStore.serverId())
+
+    // The store creates a dropped database again.
+    await fixture.createPool().query("DROP DATABASE `our ``leases``'s`")
+    await acquireOrThrow(store, key, 'a')
   })
 
-  // A Node process takes some 50 MB, and far more time to start than a pool.
-  const processes = process.env.HOLDFAST_SOAK === '1' && freemem() > 4 * 2 ** 30 ? 50 : 5
-  it('50 pools in several processes that start at the same time create the tables, and each key has one holder', async () => {
-    await bench.createPool().query('CREATE DATABASE bare')
+  // A Node process takes about 50 MB, and far more time to start than a pool.
+  const processCount = process.env.HOLDFAST_SOAK === '1' && freemem() > 4 * 2 ** 30 ? 50 : 5
+  it('50 pools in several processes that start concurrently create the tables, and each key has one holder', async () => {
+    await fixture.createPool().query('CREATE DATABASE bare')
     const program = fileURLToPath(new URL('worker.mjs', import.meta.url))
-    const url = `mysql://root@127.0.0.1:${bench.server.port}/bare`
+    const url = `mysql://root@127.0.0.1:${fixture.server.port}/bare`
     const workers: ChildProcess[] = []
     try {
-      while (workers.length < processes) {
-        const some = Array.from({ length: 5 }, () =>
-          fork(program, [url, String(50 / processes)], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] }),
+      // Starts five workers at a time. Each sends a message when it has loaded, and then waits for the start signal.
+      while (workers.length < processCount) {
+        const newWorkers = Array.from({ length: 5 }, () =>
+          fork(program, [url, String(50 / processCount)], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] }),
         )
-        workers.push(...some)
-        await Promise.all(some.map((worker) => once(worker, 'message'))) // loaded, and waiting for the start
+        workers.push(...newWorkers)
+        await Promise.all(newWorkers.map((worker) => once(worker, 'message')))
       }
-      const answers = Promise.all(workers.map(async (worker) => (await once(worker, 'message'))[0] as unknown))
+
+      const pendingReports = Promise.all(workers.map(async (worker) => (await once(worker, 'message'))[0] as unknown))
       for (const worker of workers) worker.send('go')
-      const said = (await answers) as { granted: string[]; errors: string[] }[]
-      expect(said.flatMap(({ errors }) => errors)).toEqual([])
-      expect(said.flatMap(({ granted: keys }) => keys).sort()).toEqual(Array.from({ length: 10 }, (_, i) => `key ${i}`))
+      const reports = (await pendingReports) as { granted: string[]; errors: string[] }[]
+
+      expect(reports.flatMap(({ errors }) => errors)).toEqual([])
+      const grantedKeys = reports.flatMap(({ granted }) => granted).sort()
+      expect(grantedKeys).toEqual(Array.from({ length: 10 }, (_, i) => `key ${i}`))
     } finally {
       for (const worker of workers) worker.kill('SIGKILL')
     }
   })
 
-  it('a deadlock is retried within the call, twice in a row', async () => {
+  it('an acquire, renewal or release succeeds after two deadlocks in a row', async () => {
     const table = uniqueName('loses')
-    const pool = bench.createPool({ connectionLimit: 1 })
-    const store = bench.createStore({ table }, pool)
+    const pool = fixture.createPool({ connectionLimit: 1 })
+    const store = fixture.createStore({ table }, pool)
     await store.install()
-    // An AUTO_INCREMENT counter is not rolled back: the first two writes fail.
+
+    // The triggers fail the first two writes with error 1213, a deadlock. They count the writes with AUTO_INCREMENT,
+    // which is not rolled back.
     await pool.query('CREATE TABLE tries (id INT AUTO_INCREMENT PRIMARY KEY)')
     for (const event of ['INSERT', 'UPDATE']) {
       await pool.query(`CREATE TRIGGER ${table}_${event} BEFORE ${event} ON ${table} FOR EACH ROW BEGIN
@@ -292,70 +345,89 @@ describe('tables and rights', () => {
         IF LAST_INSERT_ID() <= 2 THEN SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF;
       END`)
     }
-    const lost = async <T>(ask: () => Promise<T>): Promise<T> => {
-      await pool.query('TRUNCATE tries')
-      const answer = await ask()
+    const withTwoDeadlocks = async <T>(operation: () => Promise<T>): Promise<T> => {
+      await pool.query('TRUNCATE tries') // Resets the counter.
+      const response = await operation()
       const [[row]] = await pool.query<RowDataPacket[]>('SELECT MAX(id) AS tries FROM tries')
       expect(Number(row?.tries)).toBeGreaterThan(2)
-      return answer
+      return response
     }
+
     for (const key of ['a', 'b']) {
-      await lost(() => acquireOrThrow(store, key, 'one'))
+      await withTwoDeadlocks(() => acquireOrThrow(store, key, 'one'))
       const renew = () => store.renew([{ key, claim: 'one', ttlMs: 2 * HOUR_MS }])
-      expect(await lost(renew)).toMatchObject([{ is: 'renewed' }])
-      expect(await lost(() => store.release(makeGrant(key, 'one')))).toEqual({ is: 'released' })
+      expect(await withTwoDeadlocks(renew)).toMatchObject([{ is: 'renewed' }])
+      expect(await withTwoDeadlocks(() => store.release(makeGrant(key, 'one')))).toEqual({ is: 'released' })
     }
   })
 
-  it('with migrate: false the error names mysqlSchema, whose SQL can run twice, and a user needs few rights', async () => {
-    const root = bench.createPool({ multipleStatements: true })
+  it('a user without CREATE privileges gets advice, and can use the store once mysqlSchema has run, even twice', async () => {
+    const rootPool = fixture.createPool({ multipleStatements: true })
     const table = uniqueName('by_hand')
     const sql = mysqlSchema({ table })
-    const run = () => root.query(sql.replaceAll(/DELIMITER \/\/\n|\nDELIMITER ;/g, '').replaceAll('END//', 'END;'))
+    // DELIMITER is a command of the `mysql` client that the server does not know.
+    const runSchemaSql = () =>
+      rootPool.query(sql.replaceAll(/DELIMITER \/\/\n|\nDELIMITER ;/g, '').replaceAll('END//', 'END;'))
     const user = uniqueName('user')
-    await root.query(`CREATE USER ${user}@'%'`)
-    await root.query(`GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON test.* TO ${user}@'%'`)
-    const pool = bench.createPool({ user })
-    const early = await expectRejection(
-      bench.createStore({ table, migrate: false }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
+    await rootPool.query(`CREATE USER ${user}@'%'`)
+    await rootPool.query(`GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON test.* TO ${user}@'%'`)
+    const pool = fixture.createPool({ user })
+
+    // With `migrate: false`, the error says how to create the tables.
+    const missingSchemaError = await expectRejection(
+      fixture.createStore({ table, migrate: false }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
     )
-    expect(early).toMatchObject({
+    expect(missingSchemaError).toMatchObject({
       outcome: 'none',
       permanent: true,
       message: expect.stringMatching(/`holdfast schema mysql --table \w+` prints, or the SQL from mysqlSchema\(\)/),
     })
-    const unable = await expectRejection(
-      bench.createStore({ table }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
+
+    // By default, the store tries to create them, and the error names the missing privilege.
+    const privilegeError = await expectRejection(
+      fixture.createStore({ table }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
     )
-    expect(unable).toMatchObject({ outcome: 'none', message: expect.stringMatching(/CREATE ROUTINE/) })
-    await run()
-    await run()
-    const store = bench.createStore({ table, migrate: false }, pool)
+    expect(privilegeError).toMatchObject({ outcome: 'none', message: expect.stringMatching(/CREATE ROUTINE/) })
+
+    await runSchemaSql()
+    await runSchemaSql()
+
+    const store = fixture.createStore({ table, migrate: false }, pool)
     const key = uniqueName()
     await acquireOrThrow(store, key, 'a')
     await store.release(makeGrant(key, 'a'))
     expect(await store.prune({ olderThanMs: 0 })).toBe(1)
   })
 
-  it('a refused login, a missing database or table, and missing rights end a wait at once', async () => {
-    const root = bench.createPool()
+  it('a wrong password, or a missing database, table or privilege, is a permanent error that ends a wait', async () => {
+    const rootPool = fixture.createPool()
     const table = uniqueName('permanent')
-    await bench.createStore({ table }).install()
-    const [guarded, reader, caller] = [uniqueName('guarded'), uniqueName('reader'), uniqueName('caller')]
-    await root.query(`CREATE USER ${guarded}@'%' IDENTIFIED BY 'right'`)
-    await root.query(`CREATE USER ${reader}@'%'`)
-    await root.query(`GRANT SELECT ON test.* TO ${reader}@'%'`)
-    await root.query(`CREATE USER ${caller}@'%'`)
-    await root.query(`GRANT SELECT, EXECUTE ON test.* TO ${caller}@'%'`)
-    const troubles: readonly (readonly [number, MysqlStore])[] = [
-      [1045, bench.createStore({}, bench.createPool({ user: guarded, password: 'wrong' }))],
-      [1044, bench.createStore({}, bench.createPool({ user: guarded, password: 'right' }))],
-      [1049, bench.createStore({}, bench.createPool({ database: 'nosuch' }))],
-      [1305, bench.createStore({ table: uniqueName('missing'), migrate: false })],
-      [1370, bench.createStore({ table }, bench.createPool({ user: reader }))],
-      [1142, bench.createStore({ table }, bench.createPool({ user: caller }))],
+    await fixture.createStore({ table }).install()
+    const unprivilegedUser = uniqueName('guarded')
+    const selectUser = uniqueName('reader')
+    const executeUser = uniqueName('caller')
+    await rootPool.query(`CREATE USER ${unprivilegedUser}@'%' IDENTIFIED BY 'right'`)
+    await rootPool.query(`CREATE USER ${selectUser}@'%'`)
+    await rootPool.query(`GRANT SELECT ON test.* TO ${selectUser}@'%'`)
+    await rootPool.query(`CREATE USER ${executeUser}@'%'`)
+    await rootPool.query(`GRANT SELECT, EXECUTE ON test.* TO ${executeUser}@'%'`)
+
+    const failingStores: readonly (readonly [errno: number, store: MysqlStore])[] = [
+      [
+        ER_ACCESS_DENIED_ERROR,
+        fixture.createStore({}, fixture.createPool({ user: unprivilegedUser, password: 'wrong' })),
+      ],
+      [
+        ER_DBACCESS_DENIED_ERROR,
+        fixture.createStore({}, fixture.createPool({ user: unprivilegedUser, password: 'right' })),
+      ],
+      [ER_BAD_DB_ERROR, fixture.createStore({}, fixture.createPool({ database: 'nosuch' }))],
+      [ER_SP_DOES_NOT_EXIST, fixture.createStore({ table: uniqueName('missing'), migrate: false })],
+      [ER_PROCACCESS_DENIED_ERROR, fixture.createStore({ table }, fixture.createPool({ user: selectUser }))],
+      [ER_TABLEACCESS_DENIED_ERROR, fixture.createStore({ table }, fixture.createPool({ user: executeUser }))],
     ]
-    for (const [errno, store] of troubles) {
+
+    for (const [errno, store] of failingStores) {
       const leases = createLeases({ store })
       const error = await expectRejection(leases.acquire('k', { waitMs: HOUR_MS }))
       expect(error, String(errno)).toMatchObject({ permanent: true, outcome: 'none', cause: { errno } })
@@ -363,132 +435,173 @@ describe('tables and rights', () => {
     }
   })
 
-  it('an unreachable server and a read-only one are temporary errors', async () => {
-    const down = await expectRejection(bench.createStore({}, bench.createPool({ port: await freePort() })).inspect('k'))
+  it('an unreachable server and a read-only server cause temporary errors', async () => {
+    const unreachableStore = fixture.createStore({}, fixture.createPool({ port: await freePort() }))
+    const unreachableError = await expectRejection(unreachableStore.inspect('k'))
+
+    // read_only does not restrict root, so this needs an ordinary user.
     const user = uniqueName('user')
-    await bench.createPool().query(`CREATE USER ${user}@'%'`)
-    await bench.createPool().query(`GRANT ALL ON test.* TO ${user}@'%'`)
-    await bench.createStore().install()
-    await bench.createPool().query('SET GLOBAL read_only = 1')
-    const replica = await expectRejection(
-      bench.createStore({}, bench.createPool({ user })).acquire(makeAcquireRequest(uniqueName(), 'a')),
+    await fixture.createPool().query(`CREATE USER ${user}@'%'`)
+    await fixture.createPool().query(`GRANT ALL ON test.* TO ${user}@'%'`)
+    await fixture.createStore().install()
+    await fixture.createPool().query('SET GLOBAL read_only = 1')
+    const readOnlyError = await expectRejection(
+      fixture.createStore({}, fixture.createPool({ user })).acquire(makeAcquireRequest(uniqueName(), 'a')),
     )
-    await bench.createPool().query('SET GLOBAL read_only = 0')
-    expect(down).toMatchObject({ permanent: false, outcome: 'none' })
-    expect(replica).toMatchObject({ permanent: false, outcome: 'none', cause: { errno: 1290 } })
+    await fixture.createPool().query('SET GLOBAL read_only = 0')
+
+    expect(unreachableError).toMatchObject({ permanent: false, outcome: 'none' })
+    expect(readOnlyError).toMatchObject({
+      permanent: false,
+      outcome: 'none',
+      cause: { errno: ER_OPTION_PREVENTS_STATEMENT },
+    })
   })
 
-  it('a token beyond 2^53 - 1 is refused instead of rounded', async () => {
-    const store = bench.createStore()
-    const [full, wrong, good] = [uniqueName(), uniqueName(), uniqueName()]
-    for (const key of [full, wrong, good]) {
+  it('a token beyond 2^53 - 1 causes an error for its own key only, instead of being rounded', async () => {
+    const store = fixture.createStore()
+    const atLimitKey = uniqueName()
+    const beyondLimitKey = uniqueName()
+    const normalKey = uniqueName()
+    for (const key of [atLimitKey, beyondLimitKey, normalKey]) {
       await acquireOrThrow(store, key, 'a')
       await store.release(makeGrant(key, 'a'))
     }
-    const set = 'UPDATE holdfast_lease SET token = ? WHERE lease_key = ?'
-    await bench.createPool().query(set, ['9007199254740991', full])
-    await bench.createPool().query(set, ['9007199254740993', wrong])
-    const answers = await Promise.allSettled(
-      [full, good, wrong].map((key) => store.acquire(makeAcquireRequest(key, 'b'))),
-    )
-    expect(answers.map(({ status }) => status)).toEqual(['rejected', 'fulfilled', 'rejected'])
-    expect(await expectRejection(store.acquire(makeAcquireRequest(full, 'c')))).toMatchObject({ outcome: 'none' })
-    const look = 'SELECT claim FROM holdfast_lease WHERE lease_key = ?'
-    const [[row]] = await bench.sharedPool.query<RowDataPacket[]>(look, [Buffer.from(full)])
-    expect(String(row?.claim)).toBe('') // not granted
-    expect(await expectRejection(store.inspect(wrong))).toBeInstanceOf(StoreError)
-  })
+    const setTokenSql = 'UPDATE holdfast_lease SET token = ? WHERE lease_key = ?'
+    await fixture.createPool().query(setTokenSql, ['9007199254740991', atLimitKey]) // 2^53 - 1
+    await fixture.createPool().query(setTokenSql, ['9007199254740993', beyondLimitKey]) // 2^53 + 1
 
-  it('pruning deletes free keys, and tokens go on rising', async () => {
-    const store = bench.createStore({ table: uniqueName('pruned') })
+    const results = await Promise.allSettled(
+      [atLimitKey, normalKey, beyondLimitKey].map((key) => store.acquire(makeAcquireRequest(key, 'b'))),
+    )
+    expect(results.map(({ status }) => status)).toEqual(['rejected', 'fulfilled', 'rejected'])
+
+    // The key at the limit has no next token, so it is never granted.
+    expect(await expectRejection(store.acquire(makeAcquireRequest(atLimitKey, 'c')))).toMatchObject({ outcome: 'none' })
+    const claimSql = 'SELECT claim FROM holdfast_lease WHERE lease_key = ?'
+    const [[row]] = await fixture.sharedPool.query<RowDataPacket[]>(claimSql, [Buffer.from(atLimitKey)])
+    expect(String(row?.claim)).toBe('')
+
+    expect(await expectRejection(store.inspect(beyondLimitKey))).toBeInstanceOf(StoreError)
+  })
+})
+
+describe('pruning', () => {
+  it('pruning deletes free keys, and their next tokens are still higher', async () => {
+    const store = fixture.createStore({ table: uniqueName('pruned') })
     const keys = Array.from({ length: 1_200 }, () => uniqueName())
     // On a busy machine, the last of 1,200 concurrent calls would time out.
-    async function inRounds<T>(all: string[], call: (key: string) => Promise<T>) {
+    async function mapInChunks<T>(allKeys: string[], call: (key: string) => Promise<T>) {
       const results: T[] = []
-      for (const round of splitIntoChunks(all, 100)) results.push(...(await Promise.all(round.map(call))))
+      for (const chunk of splitIntoChunks(allKeys, 100)) results.push(...(await Promise.all(chunk.map(call))))
       return results
     }
-    const tokens = await inRounds(keys, (key) => acquireOrThrow(store, key, 'a'))
-    await inRounds(keys.slice(1), (key) => store.release(makeGrant(key, 'a')))
+    const tokensBefore = await mapInChunks(keys, (key) => acquireOrThrow(store, key, 'a'))
+    const freeKeys = keys.slice(1) // The first key stays held.
+    await mapInChunks(freeKeys, (key) => store.release(makeGrant(key, 'a')))
+
     expect(await store.prune({ olderThanMs: 60_000 })).toBe(0)
     expect(await store.prune({ olderThanMs: 0 })).toBe(keys.length - 1)
-    const again = await inRounds(keys.slice(1), (key) => acquireOrThrow(store, key, 'b'))
-    expect(Math.min(...again)).toBeGreaterThan(Math.max(...tokens))
+
+    const tokensAfter = await mapInChunks(freeKeys, (key) => acquireOrThrow(store, key, 'b'))
+    expect(Math.min(...tokensAfter)).toBeGreaterThan(Math.max(...tokensBefore))
   })
 
-  it('pruning keeps a key with a waiter or an ended claim, a locked row, and a token ahead of the clock', async () => {
+  it('pruning keeps a key that has a waiter, a withdrawn claim, a token ahead of the clock or a locked row', async () => {
     const table = uniqueName('prunes')
-    const store = bench.createStore({ table })
+    const store = fixture.createStore({ table })
     await acquireOrThrow(store, 'waited for', 'one')
     await store.acquire(makeAcquireRequest('waited for', 'two', { queue: { pollMs: HOUR_MS } }))
     await acquireOrThrow(store, 'ahead', 'one', { tokenFloor: 9e15 })
     for (const key of ['waited for', 'ahead']) await store.release(makeGrant(key, 'one'))
     await store.withdraw('remembers', 'late')
+
     expect(await store.prune({ olderThanMs: 0 })).toBe(0)
+
     expect(await store.acquire(makeAcquireRequest('waited for', 'three'))).toMatchObject({ because: 'reserved' })
     expect(await store.acquire(makeAcquireRequest('remembers', 'late'))).toMatchObject({ because: 'ended' })
     expect(await acquireOrThrow(store, 'ahead', 'two')).toBe(9e15 + 1)
+    // The high token has not raised the tokens of other keys.
     expect(await acquireOrThrow(store, 'another', 'one')).toBeLessThan(9e15)
+
+    // A free key is skipped while its row is locked, and deleted afterwards.
     await store.release(makeGrant('another', 'one'))
-    const lock = await lockRow(bench.createPool(), 'another', table)
+    const lock = await lockRow(fixture.createPool(), 'another', table)
     expect(await store.prune({ olderThanMs: 0 })).toBe(0)
     await lock.end()
     expect(await store.prune({ olderThanMs: 0 })).toBe(1)
   })
+})
 
-  it('a batch gives the same answers as single operations: ended, revoked, expired, held, with a waiter', async () => {
-    const store = bench.createStore()
+describe('batches', () => {
+  it('a batch gets the same responses as single operations: ended, held, revoked, expired and reserved', async () => {
+    const store = fixture.createStore()
     const keys = [uniqueName(), uniqueName(), uniqueName()]
-    const all = <T>(ask: (key: string) => Promise<T>) => Promise.all(keys.map(ask))
-    const renewed = async () => (await store.renew(keys.map((key) => ({ key, claim: 'b', ttlMs: HOUR_MS })))) as unknown
-    await all((key) => acquireOrThrow(store, key, 'a'))
-    await all((key) => store.release(makeGrant(key, 'a')))
-    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'a'))))
-      expect(answer).toMatchObject({ because: 'ended' })
-    await all((key) => acquireOrThrow(store, key, 'b'))
-    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'c'))))
-      expect(answer).toMatchObject({ because: 'held' })
-    await all((key) => store.revoke(key))
-    expect(await renewed()).toEqual(keys.map(() => ({ is: 'lost', reason: 'revoked' })))
-    await all((key) => store.release(makeGrant(key, 'b')))
-    await all((key) => acquireOrThrow(store, key, 'd'))
-    await all((key) => store.acquire(makeAcquireRequest(key, 'e', { queue: { pollMs: HOUR_MS } })))
-    await all((key) => expireLease(store, key, 'd'))
-    for (const answer of await all((key) => store.release(makeGrant(key, 'd'))))
-      expect(answer).toMatchObject({ is: 'lost' })
-    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'f'))))
-      expect(answer).toMatchObject({ because: 'reserved' })
-    await all((key) => acquireOrThrow(store, key, 'e'))
-    await all((key) => store.acquire(makeAcquireRequest(key, 'f', { queue: { pollMs: HOUR_MS } })))
-    await all((key) => store.release(makeGrant(key, 'e')))
-    const kept = await all(async (key) => {
-      const look = 'SELECT reserved_us FROM holdfast_lease WHERE lease_key = ?'
-      return (await bench.sharedPool.query<RowDataPacket[]>(look, [Buffer.from(key)]))[0][0]?.reserved_us
+    // The store combines concurrent operations into a batch.
+    const onAllKeys = <T>(operation: (key: string) => Promise<T>) => Promise.all(keys.map(operation))
+    const renewAll = (claim: string) => store.renew(keys.map((key) => ({ key, claim, ttlMs: HOUR_MS })))
+
+    // A released claim cannot acquire again.
+    await onAllKeys((key) => acquireOrThrow(store, key, 'a'))
+    await onAllKeys((key) => store.release(makeGrant(key, 'a')))
+    for (const response of await onAllKeys((key) => store.acquire(makeAcquireRequest(key, 'a'))))
+      expect(response).toMatchObject({ because: 'ended' })
+
+    // A held key is not granted to another claim.
+    await onAllKeys((key) => acquireOrThrow(store, key, 'b'))
+    for (const response of await onAllKeys((key) => store.acquire(makeAcquireRequest(key, 'c'))))
+      expect(response).toMatchObject({ because: 'held' })
+
+    // A revoked lease cannot be renewed.
+    await onAllKeys((key) => store.revoke(key))
+    expect(await renewAll('b')).toEqual(keys.map(() => ({ is: 'lost', reason: 'revoked' })))
+    await onAllKeys((key) => store.release(makeGrant(key, 'b')))
+
+    // The lease of d expires while e waits, so the key is reserved for e.
+    await onAllKeys((key) => acquireOrThrow(store, key, 'd'))
+    await onAllKeys((key) => store.acquire(makeAcquireRequest(key, 'e', { queue: { pollMs: HOUR_MS } })))
+    await onAllKeys((key) => expireLease(store, key, 'd'))
+    for (const response of await onAllKeys((key) => store.release(makeGrant(key, 'd'))))
+      expect(response).toMatchObject({ is: 'lost' })
+    for (const response of await onAllKeys((key) => store.acquire(makeAcquireRequest(key, 'f'))))
+      expect(response).toMatchObject({ because: 'reserved' })
+
+    // The lease of e is released while f waits, so the key is reserved for f.
+    await onAllKeys((key) => acquireOrThrow(store, key, 'e'))
+    await onAllKeys((key) => store.acquire(makeAcquireRequest(key, 'f', { queue: { pollMs: HOUR_MS } })))
+    await onAllKeys((key) => store.release(makeGrant(key, 'e')))
+    const reservationsUs = await onAllKeys(async (key) => {
+      const reservationSql = 'SELECT reserved_us FROM holdfast_lease WHERE lease_key = ?'
+      return (await fixture.sharedPool.query<RowDataPacket[]>(reservationSql, [Buffer.from(key)]))[0][0]?.reserved_us
     })
-    expect(Math.min(...kept)).toBeGreaterThan(0)
-    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'g'))))
-      expect(answer).toMatchObject({ because: 'reserved' })
-    await all((key) => acquireOrThrow(store, key, 'f', { ttlMs: 200 }))
-    await waitUntil('they have expired again', async () =>
-      (await all((key) => store.inspect(key))).every((it) => it?.state === 'free'),
+    expect(Math.min(...reservationsUs)).toBeGreaterThan(0)
+    for (const response of await onAllKeys((key) => store.acquire(makeAcquireRequest(key, 'g'))))
+      expect(response).toMatchObject({ because: 'reserved' })
+
+    // An expired lease cannot be renewed.
+    await onAllKeys((key) => acquireOrThrow(store, key, 'f', { ttlMs: 200 }))
+    await waitUntil('the expiry of all leases', async () =>
+      (await onAllKeys((key) => store.inspect(key))).every((record) => record?.state === 'free'),
     )
-    const late = await store.renew(keys.map((key) => ({ key, claim: 'f', ttlMs: HOUR_MS })))
-    expect(late).toEqual(keys.map(() => ({ is: 'lost', reason: 'expired' })))
+    expect(await renewAll('f')).toEqual(keys.map(() => ({ is: 'lost', reason: 'expired' })))
   })
 
-  it('a locked row does not delay the other keys of its batch', async () => {
-    const store = bench.createStore()
+  it('a locked row does not delay the renewals and releases of the other keys in its batch', async () => {
+    const store = fixture.createStore()
     const keys = Array.from({ length: 30 }, () => uniqueName())
     for (const key of keys) await acquireOrThrow(store, key, 'a')
-    const [locked = '', ...others] = keys
-    const lock = await lockRow(bench.createPool(), locked)
-    const outcomes = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
-    expect(outcomes.map(({ is }) => is)).toEqual(['unknown', ...others.map(() => 'renewed')])
-    const waits = store.release(makeGrant(locked, 'a'))
-    for (const answer of await Promise.all(others.map((key) => store.release(makeGrant(key, 'a'))))) {
-      expect(answer.is).toBe('released')
+    const [lockedKey = '', ...otherKeys] = keys
+    const lock = await lockRow(fixture.createPool(), lockedKey)
+
+    const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
+    expect(renewals.map(({ is }) => is)).toEqual(['unknown', ...otherKeys.map(() => 'renewed')])
+
+    const blockedRelease = store.release(makeGrant(lockedKey, 'a'))
+    for (const response of await Promise.all(otherKeys.map((key) => store.release(makeGrant(key, 'a'))))) {
+      expect(response.is).toBe('released')
     }
+
     await lock.end()
-    expect(await waits).toEqual({ is: 'released' })
+    expect(await blockedRelease).toEqual({ is: 'released' })
   })
 })
