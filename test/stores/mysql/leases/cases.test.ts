@@ -12,6 +12,7 @@ import { mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { createSkippingClock } from '../../../servers/skipping-clock.js'
 import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { createLenientClock, expireLease } from '../../shared/sql/timing.js'
+import { disablePruning } from '../../shared/without-pruning.js'
 import {
   acquireOrThrow,
   expectRejection,
@@ -125,6 +126,7 @@ describe('claims', () => {
 
 describe('acquire', () => {
   it('if the response to an acquire is lost, a retry gets the lease, or it is withdrawn long before it expires', async () => {
+    disablePruning() // A pruning pass could be using the only connection when the proxy starts to drop responses.
     const proxy = await fixture.startProxy()
     // A second connection would have to prepare the statement, and that response could be the one that is lost.
     const pool = fixture.createPool({ port: proxy.port, connectionLimit: 1 })
@@ -132,15 +134,15 @@ describe('acquire', () => {
     const store = fixture.createStore({ clock }, pool)
     const retriedKey = uniqueName()
     const abandonedKey = uniqueName()
-    // Prepares the statements on that connection.
-    for (const claim of ['warm', 'warmer', 'warmest']) {
-      for (const key of [retriedKey, abandonedKey]) {
+    const prepareStatements = async (key: string) => {
+      for (const claim of ['warm', 'warmer', 'warmest']) {
         await acquireOrThrow(store, key, claim)
         await store.release(makeGrant(key, claim))
       }
     }
 
     // The proxy drops the response. Once the server has granted the lease, the clock skips to the call's timeout.
+    await prepareStatements(retriedKey)
     proxy.swallowReplies()
     const rejection = expectRejection(store.acquire(makeAcquireRequest(retriedKey, 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the acquire', async () => (await fixture.createStore().inspect(retriedKey))?.claim === 'a')
@@ -152,10 +154,15 @@ describe('acquire', () => {
     const token = await acquireOrThrow(store, retriedKey, 'a')
     expect(await fixture.createStore().inspect(retriedKey)).toMatchObject({ token, changes: 4 })
 
-    // This client gives up instead of retrying.
+    // This client gives up instead of retrying. Its lease is orphaned until the withdrawal can reach the server.
+    await prepareStatements(abandonedKey) // The timeout has replaced the connection.
     const leases = createLeases({ store, ttlMs: 60_000, callTimeoutMs: 300, closeStore: false })
     proxy.swallowReplies()
     expect(await expectRejection(leases.acquire(abandonedKey, { waitMs: 0 }))).toBeInstanceOf(StoreError)
+    await waitUntil(
+      'the orphaned lease',
+      async () => (await fixture.createStore().inspect(abandonedKey))?.state === 'held',
+    )
     proxy.heal()
 
     // The next client waits for only a third of the TTL, so it depends on the withdrawal.

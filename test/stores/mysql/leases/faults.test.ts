@@ -281,7 +281,7 @@ describe('pools', () => {
     ]) {
       expect(await expectRejection(operation())).toMatchObject({
         outcome: 'none',
-        message: expect.stringMatching(/was not sent|not sent/),
+        message: expect.stringMatching(/not sent.*its own pool/),
       })
     }
 
@@ -345,6 +345,7 @@ describe('pools', () => {
 
     proxy.heal()
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+    expect(proxy.counts.accepted, 'connections opened').toBe(2)
   })
 })
 
