@@ -4,7 +4,7 @@ import { waitUntil } from '../../servers/waiting.js'
 import { createWorkspace, startHolder } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
-it.concurrent('--limit 2 admits only two commands, and reuses the permit of a terminated or killed holder', async ({
+it.concurrent('--limit 2 admits two commands, and a killed holder keeps its permit until its lease expires', async ({
   expect,
   onTestFinished,
 }) => {
@@ -22,6 +22,12 @@ it.concurrent('--limit 2 admits only two commands, and reuses the permit of a te
 
   // A run without --limit needs the key to itself, and the first holder is still running.
   expect((await workspace.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
+
+  // This lease cannot expire during the test.
+  const killedWithLongTtl = await startHolder(workspace, 'k', '--limit', '2', '--ttl', '1h')
+  killedWithLongTtl.kill('SIGKILL')
+  await killedWithLongTtl.exited
+  expect((await workspace.holdfast('run', 'k', '--limit', '2', '--wait', '0s', '--', 'true')).code).toBe(75)
 })
 
 it.concurrent('revoke --wait waits for all holders, which exit with 79', async ({ expect, onTestFinished }) => {
