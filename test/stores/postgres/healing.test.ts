@@ -169,6 +169,7 @@ it('a process that acquires only existing keys also repairs an emptied meta tabl
   expectRepairWarning('holdfast_lease_meta')
 })
 
+// The order is not forced. For each feature, five processes make their first call concurrently.
 it('processes that create the tables concurrently report no repair', async () => {
   const features = Object.entries(FEATURES).filter(([name]) => name !== 'changes')
 

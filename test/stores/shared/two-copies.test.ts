@@ -86,7 +86,7 @@ it.each(Object.entries(STORES))(
   },
 )
 
-it('an error from one copy of Holdfast is an instance of the matching classes of the other copy only', async () => {
+it("an error from one copy is an instance of the other copy's matching classes, and of no others", async () => {
   expect(requireCommonJs('.').StoreError).not.toBe(holdfast.StoreError)
 
   const staleTokenError = new (requireCommonJs('.').StaleTokenError)('prices', 1)

@@ -8,7 +8,7 @@ import { acquireOrThrow, captureError, makeAcquireRequest, PostgresFixture } fro
 
 const fixture = PostgresFixture.forSuite()
 
-// These socket errors have five-letter codes, like a SQLSTATE. A real SQLSTATE would mean that nothing was applied.
+// These socket errors have five-letter codes, like a SQLSTATE. Most SQLSTATEs mean that nothing was applied.
 it.each(['EPIPE', 'EPERM'])(
   'after %s on an acquire that was sent, the outcome is unknown and the connection is closed',
   async (code) => {

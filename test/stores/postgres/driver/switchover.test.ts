@@ -121,9 +121,11 @@ describe.each(clientKinds)('with $name', (kind) => {
       const keyAfter = uniqueName()
       await write(keyBefore)
 
+      // Blue is retired while the address still leads to it.
       await makeReadOnly('system')
       expect(await captureError(write(keyDuring))).toMatchObject(READ_ONLY_ERROR)
 
+      // The address moves, but the client's only connection still leads to blue, so Holdfast has to replace it.
       moveToGreen()
       await write(keyAfter)
 

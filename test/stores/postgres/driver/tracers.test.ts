@@ -126,9 +126,9 @@ describe.each([
     expect(isGuarded).toBe(version === 4)
   })
 
-  it('behind a timing wrapper, admit rejects if its probe fails, with no unhandled rejection', async () => {
+  it('behind a timing wrapper, admit rejects in an aborted transaction, with no unhandled rejection', async () => {
     const transaction = withTimingWrapper(openClient(driver)).begin(async (tx) => {
-      // This error aborts the transaction, so the guard's statement fails too.
+      // This error aborts the transaction, so admit's first statement fails. On version 3, that is the guard's probe.
       await tx`select 1 / 0`.catch(() => {})
       await expect(postgresFence().admit(tx, makeGrant(uniqueName(), 'a'))).rejects.toMatchObject({
         code: IN_FAILED_SQL_TRANSACTION,

@@ -1,7 +1,7 @@
 // The locks that a contended check of the fence takes. Without one of them, a check would poll the server, lose its
 // turn, or miss its blocker. src/stores/postgres/fence/locks-sql.ts explains each lock.
 //
-// The tests force their order of events with a blocker: an open transaction that commits only after `pg_locks` shows
+// Most tests force their order of events with a blocker: an open transaction that commits only after `pg_locks` shows
 // that the check is waiting.
 import type pg from 'pg'
 import postgres from 'postgres'

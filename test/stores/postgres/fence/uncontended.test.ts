@@ -163,6 +163,7 @@ it.each([
   const { sql, params } = fence.statement(makeGrant(key, 'a', 2))
   await insertingTx.query(sql, [...params])
 
+  // The insert commits only after `pg_locks` shows that the check is waiting for it.
   const admitError = captureError(concurrentFence.admit(waitingTx, makeGrant(key, example.claim, example.token)))
   await waitUntil('a wait', async () => (await fixture.server.sql('select from pg_locks where not granted')).length)
   await insertingTx.query('commit')
@@ -322,7 +323,8 @@ describe('a token that the fence object has admitted before', () => {
 
     await expect(concurrentFence.admit(await fixture.connect(), grant)).rejects.toThrow(InvalidArgumentError)
 
-    // The fence cannot guard postgres.js behind a wrapper. Only then does it go by the `application_name`.
+    // Imitates postgres.js behind a wrapper, which the fence cannot guard. A wrapper hides its driver, so the fence
+    // recognizes postgres.js by the session's `application_name`. It ignores that name for unwrapped clients.
     const warnings = captureWarnings()
     await tx.query("set local application_name = 'postgres.js'")
     await concurrentFence.admit({ query: tx.query.bind(tx) }, grant)
@@ -361,6 +363,7 @@ describe('a token that the fence object has admitted before', () => {
     },
   )
 
+  // The new holder stores its token first. It commits or rolls back right after the old holder's fast path returns.
   it.each(['commit', 'rollback'])(
     'if a new holder has only the row lock, a repeated token is stale exactly if that holder commits: %s',
     async (endStatement) => {

@@ -141,6 +141,7 @@ describe('batches of Postgres records', () => {
     expect(results).toEqual(results.map(() => ({ status: 'fulfilled', value: 'recorded' })))
   })
 
+  // Batches that waited for their rows in these orders could deadlock. The test does not force them to overlap.
   it('two clients that run the same keys in opposite orders run each key once', async () => {
     const keys = makeRequests(60).map(({ key }) => key)
     const clients = [await installRecords('orders'), await installRecords('orders')]

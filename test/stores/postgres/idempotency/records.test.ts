@@ -129,6 +129,7 @@ describe('postgres records', () => {
     await expectReadsGoldenRecords(postgresRecords(pool, { table: 'golden', migrate: false }))
   })
 
+  // The order is not forced. Each client has its own connection, and any of them may win.
   it('if 20 clients create the schema and the table concurrently, none fails, and one gets the key', async () => {
     const pools = Array.from({ length: 20 }, () => createPgPool(server.url, { max: 1 }))
     const clients = pools.map((ownPool) => postgresRecords(ownPool, { schema: 'to be "made"', table: 'r' }))
@@ -151,6 +152,7 @@ describe('postgres records', () => {
     await beginOrThrow(records, makeBeginRequest())
   })
 
+  // The order is not forced, so the race is repeated on ten keys.
   it.each(['repeatable read', 'serializable'])(
     'if the default isolation is %s, exactly one of 20 concurrent claims gets a key',
     async (isolation) => {

@@ -134,6 +134,7 @@ describe('failover to a standby', () => {
     },
   )
 
+  // The primary is killed right after its last grant, without waiting for the standby to replay anything.
   it('with a synchronous standby, all granted leases survive the promotion', async () => {
     const { primary, standby } = await startPrimaryAndStandby('sync')
     const oldPool = createPgPool(primary.url)
@@ -166,6 +167,7 @@ describe('PgBouncer in transaction mode', () => {
   })
   afterAll(() => bouncer.stop())
 
+  // The order is not forced. Each client holds the lease ten times, and pauses in it so that an overlap would show.
   it('behind PgBouncer, eight clients take turns holding a lease, and never two at once', async () => {
     const clients = Array.from({ length: 8 }, () =>
       createLeases({

@@ -172,6 +172,7 @@ export function defineLimitTests(createDatabase: () => Promise<Version1Database>
     expect(await tryAcquire(store, 'writer')).toBe('granted')
   })
 
+  // The order is not forced. Four clients compete for one key, and the test records the most permits in use at once.
   it('clients with a limit of 3 never exceed it, and never overlap with an exclusive holder on version 1', async () => {
     const database = await createDatabase()
     const version1Store = await createVersion1Store(database)

@@ -1,5 +1,5 @@
 // An operation that finds its row locked must base its decision on the row as the other transaction commits it. In each
-// test, a transaction updates the row, the operation runs into its lock, and only then does the transaction commit.
+// race, a transaction updates the row, the operation runs into its lock, and only then does the transaction commit.
 // Locking alone would prove nothing, because an operation that takes no lock of its own would still wait at its UPDATE.
 import { beforeEach, describe, expect, it } from 'vitest'
 import type { Records } from '../../../../src/idempotency/index.js'
