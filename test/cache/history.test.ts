@@ -101,7 +101,7 @@ it('after Redis restarts from an older snapshot, no read is stale', async (conte
   await expectStaleReadsOnlyInWindow(context, { port: server.port, windowStartMs: Number.POSITIVE_INFINITY })
 })
 
-it('in a Sentinel failover, stale reads end within 2 s after all processes reach the new primary', async (context) => {
+it('in a planned Sentinel failover, stale reads end within 2 s of the move to the new primary', async (context) => {
   const replication = await stopAfterTest(RedisReplication.start())
   const [primary, replica] = replication.servers as [RedisServer, RedisServer]
   for (const port of replication.sentinelPorts) {
@@ -122,7 +122,7 @@ it('in a Sentinel failover, stale reads end within 2 s after all processes reach
   await expectStaleReadsOnlyInWindow(context, { port: replica.port, windowStartMs })
 })
 
-it('if a lagging Cluster replica takes over, stale reads end 2 s after all processes reach it', async (context) => {
+it('if a lagging Cluster replica takes over, stale reads end within 2 s of the move to it', async (context) => {
   const cluster = await stopAfterTest(RedisCluster.start({ replicas: true }))
   // The node that will fail has entries, but their epoch is in the slot of `{meta}` on another node.
   const epochNode = await cluster.findSlotOwner(hashSlot('{meta}'))
