@@ -85,7 +85,7 @@ describe('the Fencing-Grant header', () => {
   })
 })
 
-/** A status that makes `RecordingServer` leave the request permissive. */
+/** A status that makes `RecordingServer` leave the request open. */
 const NEVER_RESPOND = 0
 
 class RecordingServer {
@@ -377,7 +377,7 @@ describe('fenced', () => {
     expect(permissive.writes).toEqual([0])
   })
 
-  it('a StaleTokenError from the handler newMethod a 412, and other errors are rethrown', async () => {
+  it('a StaleTokenError from the handler becomes a 412, and other errors are rethrown', async () => {
     const guard = fenced({ key: () => 'k', admit: () => {} })
     const makeRequest = () =>
       new Request('http://shop.test/', { headers: { 'fencing-grant': formatGrant({ ...grant, key: 'k' }) } })
