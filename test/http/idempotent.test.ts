@@ -17,6 +17,7 @@ const JSON_BODY = '{"amount":100,"to":"shop"}'
 interface PostOptions {
   /** `null` leaves the header out. */
   key?: string | null
+  path?: string
   /** Selects the handler's behaviour, as servers.ts describes. */
   mode?: string
   body?: string | Uint8Array | ReadableStream
@@ -49,13 +50,14 @@ describe.each(frameworks)('$name', ({ start }) => {
     /** The defaults include the key, so a second call with the same options is a retry. */
     const post = ({
       key = '"key-1"',
+      path = '/payments',
       mode = 'plain',
       body = JSON_BODY,
       type = 'application/json',
       tenant = 'a',
       method = 'POST',
     }: PostOptions = {}) =>
-      send(`/payments?mode=${mode}`, {
+      send(`${path}?mode=${mode}`, {
         method,
         headers: { ...(key !== null && { 'idempotency-key': key }), 'content-type': type, 'x-tenant': tenant },
         ...(method !== 'GET' && { body: body as string, ...(body instanceof ReadableStream && { duplex: 'half' }) }),
@@ -196,12 +198,13 @@ describe.each(frameworks)('$name', ({ start }) => {
     }
   })
 
-  it('a key that is reused with another body, query, method or content type gets 422', async () => {
+  it('a key that is reused with another body, path, query, method or content type gets 422', async () => {
     const { post, handlerState } = await startApp()
     await post()
 
     const responses = await Promise.all([
       post({ body: '{"amount":101,"to":"shop"}' }),
+      post({ path: '/payments/7' }),
       post({ mode: 'other' }),
       post({ method: 'PATCH' }),
       post({ type: 'text/plain' }),

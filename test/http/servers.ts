@@ -175,7 +175,7 @@ async function startFastify(fastify: CreateFastify, records: Records, options?: 
   app.route<{ Querystring: { mode?: string } }>({
     method: ['GET', 'HEAD', 'POST', 'PUT', 'PATCH'],
     exposeHeadRoute: false,
-    url: '/payments',
+    url: '/payments/:id?',
     ...fastifyIdempotent(records, { scope, ...options }),
     async handler(request, reply) {
       const mode = request.query.mode ?? null

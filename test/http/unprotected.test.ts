@@ -159,16 +159,17 @@ describe.each(frameworks)('$name', ({ start }) => {
     expect(warnings).toEqual([])
   })
 
-  it("warns of a handler's 408 but not of its 409, and a retry after the 408 runs the handler", async () => {
+  it("warns of a handler's 408 but not of other 4xx statuses, and a retry after the 408 runs the handler", async () => {
     const { send, close, handlerState } = await start(memoryRecords(), { clock: new VirtualClock() })
     onTestFinished(close)
     const post = (status: number) => send(`/payments?mode=status-${status}`, { method: 'POST', headers: KEY_HEADER })
+    const otherStatuses = [400, 401, 404, 409, 429, 499]
 
-    await post(409)
+    for (const status of otherStatuses) await post(status)
     expect(warnings).toEqual([])
 
     for (const _ of ['first', 'retry']) await post(408)
-    expect(handlerState.callCount).toBe(3)
+    expect(handlerState.callCount).toBe(otherStatuses.length + 2)
     expect(warnings).toEqual([WARNING_OF_408])
   })
 

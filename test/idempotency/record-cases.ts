@@ -434,20 +434,24 @@ export const recordCases: readonly RecordCase[] = [
   },
   {
     id: 'unknown-is-kept',
-    title: 'an unknown outcome is kept after its run expires, and the key is free after the retention',
+    title: 'an unknown outcome is kept for the retention, which counts from the expiry of its run',
     async run({ records, passMs, unitMs }) {
-      await beginOrThrow(records, makeBeginRequest({ ttlMs: unitMs, retentionMs: 5 * unitMs }))
+      await beginOrThrow(records, makeBeginRequest({ ttlMs: 2 * unitMs, retentionMs: 5 * unitMs }))
 
-      await passMs(2 * unitMs)
+      await passMs(3 * unitMs)
       expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
 
-      await passMs(5 * unitMs)
+      // After 6 units, a retention that counted from the start of the run would have ended.
+      await passMs(3 * unitMs)
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
+
+      await passMs(2 * unitMs)
       await beginOrThrow(records, makeBeginRequest())
     },
   },
   {
     id: 'inspect',
-    title: 'inspect shows the state, holder, attempt and outcome of a key in each state',
+    title: 'inspect shows the state, holder, attempt and outcome of a key, and does not change them',
     async run({ records, passMs, unitMs }) {
       const { key } = makeBeginRequest()
       expect(await records.inspect(key)).toBe(null)
@@ -456,6 +460,7 @@ export const recordCases: readonly RecordCase[] = [
       const { token } = await beginOrThrow(records, request)
       await passMs(2 * unitMs)
       expect(await records.inspect(key)).toMatchObject({ key, state: 'unknown', token, attempt: 1, end: null })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown', token, attempt: 1 })
 
       const nextRun = makeBeginRequest({ takeOver: true, holder: 'web-2' })
       await beginOrThrow(records, nextRun)
@@ -467,6 +472,7 @@ export const recordCases: readonly RecordCase[] = [
       const done = await records.inspect(key)
       expect(done).toMatchObject({ state: 'done', end: RESULT })
       expect(done?.remainingMs).toBeGreaterThan(RETENTION_MS / 2)
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'done', end: RESULT, attempt: 2 })
 
       const freed = makeBeginRequest({ key: 'freed' })
       await beginOrThrow(records, freed)

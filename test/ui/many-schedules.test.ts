@@ -112,7 +112,7 @@ it('the web UI shows the time of the next attempt at a failed run, and which run
   await page.locator('dt:text-is("Next attempt") + dd', { hasText: '00:01:40 paused' }).waitFor()
 })
 
-it('a schedule set with invalid entries shows their ids and advice, and leaves no lock row once it is fixed', async () => {
+it('a schedule set with invalid entries shows their ids and advice, and its record never shows as a lock', async () => {
   const { clock, leases, ui, openPage } = createUiFixture()
   const invalidEntries = Array.from({ length: 20 }, (_, id) => ({ id: `tenant-${id}`, cron: '@daily', timezone: '' }))
   const entries = [{ id: 'good', cron: '@daily' }, ...invalidEntries]
@@ -131,7 +131,10 @@ it('a schedule set with invalid entries shows their ids and advice, and leaves n
   await expectAccessible(page)
   await screenshotAndCheckWidth(page, 'set')
 
-  // The set's problem is stored in a record that looks like a lease. After the fix, a search must not find it.
+  // The set's problem is stored in a record that looks like a lease. It must not show as one, before or after the fix.
+  const { rows } = await clock.advanceUntil(fetchListView(ui, { search: 'sync' }))
+  expect(rows.filter(({ kind }) => kind === 'lease')).toEqual([])
+
   entries.length = 1
   await clock.advance(120_000)
   expect(await clock.advanceUntil(fetchListView(ui, { search: 'sync' }))).toMatchObject({

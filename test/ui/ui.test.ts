@@ -223,7 +223,7 @@ describe('problems', () => {
     expect(inspect).toHaveBeenCalledTimes(1)
   })
 
-  it("a late renewal is a problem for a leader, while for a lock it is only recorded in the key's history", async () => {
+  it('a late renewal is a problem only for a leader and while it lasts, but stays in the history of any key', async () => {
     const { startClient, watchFor, ui } = createServerFixture()
     const client = startClient('a')
     client.elect('mailer', untilAborted)
@@ -235,9 +235,15 @@ describe('problems', () => {
     expect(await watchFor(20_000)).toEqual(['Renewals late mailer'])
     // A renewal is late after three quarters of the TTL of 30 s.
     expect((await fetchKeyView(ui, 'import')).row.terms[0]?.unrenewedMs).toBeGreaterThan(22_500)
+
+    await watchFor(10_000) // both leases expire
+    expect((await fetchListView(ui)).problems).toMatchObject([{ name: 'No leader', key: 'mailer' }])
+    for (const key of ['import', 'mailer']) {
+      expect((await fetchKeyView(ui, key)).row.terms[0]?.unrenewedMs, key).toBeGreaterThan(22_500)
+    }
   })
 
-  it('a schedule shows its last run, and "Run missed" once its next run is a minute overdue', async () => {
+  it('a schedule shows its last and next run, and "Run missed" once the next one is a minute overdue', async () => {
     const { startClient, watchFor, ui, virtualSleep } = createServerFixture()
     const scheduler = startClient('a')
     scheduler.schedule('report', 60_000, () => virtualSleep(3_000))
@@ -247,9 +253,10 @@ describe('problems', () => {
     expect(rows).toMatchObject([
       { key: 'report', kind: 'schedule', schedule: { lastRun: { holder: 'a', durationMs: 3_000, outcome: 'ok' } } },
     ])
+    const untilNextRunMs = (rows[0]?.schedule?.nextMs ?? 0) - nowMs
+    expect(untilNextRunMs).toBe(50_000) // the third run is due at 180 s
 
     scheduler.crash()
-    const untilNextRunMs = (rows[0]?.schedule?.nextMs ?? 0) - nowMs
     expect(await watchFor(untilNextRunMs + 64_000)).toEqual(['Run missed report'])
     expect((await fetchListView(ui)).problems[0]).not.toHaveProperty('command')
   })
