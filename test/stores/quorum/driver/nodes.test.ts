@@ -319,6 +319,19 @@ describe('records', () => {
     await clock.advance(1_000)
     expect(await store.inspect('k')).toMatchObject({ state: 'free' })
   })
+
+  it('list reads every node, so its remainingMs is the time for which a majority keeps the lease', async () => {
+    const clock = new VirtualClock()
+    const nodes = Array.from({ length: 3 }, () => memoryStore({ clock }))
+    // The lease expires after 1, 2 and 3 s on the three nodes.
+    for (const [i, node] of nodes.entries())
+      await node.acquire({ key: 'k', claim: 'a', holder: 'a', ttlMs: 1_000 * (i + 1) })
+
+    const remainingTimesMs: number[] = []
+    for await (const { remainingMs } of quorumStore(nodes, { clock }).list()) remainingTimesMs.push(remainingMs)
+
+    expect(remainingTimesMs).toEqual([2_000])
+  })
 })
 
 it('a node whose acquire throws synchronously does not prevent a grant by the other nodes', async () => {
