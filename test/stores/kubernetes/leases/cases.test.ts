@@ -109,6 +109,7 @@ it.concurrent(
     const { createClient, events, api } = createPod()
     const lease = await createClient({ renewEveryMs: 100, callTimeoutMs: LONG_CALL_TIMEOUT_MS }).acquire(key)
 
+    // The proxy slows each update to 350 ms, so further renewals become due while one is still in flight.
     proxy.injectFault({ verb: 'update', is: 'slow', ms: 350, times: 8 })
     await Promise.all([lease.renew(), lease.renew()])
     await waitUntil('five renewals', () => events.filter(({ type }) => type === 'renewed').length >= 5)
@@ -201,6 +202,7 @@ it.concurrent(
     const order: string[] = []
     firstLease.signal.addEventListener('abort', () => order.push('first stopped'))
 
+    // The proxy answers the first pod with 401 from now on. Its deadline must pass before the second pod takes over.
     proxy.revokedTokens.add(firstPod.token)
     const waiting = secondPod.createClient().acquire(key, { waitMs: 20_000 })
     await waiting.then(() => order.push('second leads'))
@@ -271,6 +273,8 @@ it.concurrent(
     const { createClient, api } = createPod()
     const lease = await createClient().acquire(key)
 
+    // The proxy applies the first update before its 504. It holds back the second, which the test delivers only after
+    // the renewal has succeeded.
     proxy.injectFault({ verb: 'update', is: 'applied' })
     await lease.renew()
     proxy.injectFault({ verb: 'update', is: 'late' })

@@ -40,6 +40,7 @@ it('the first grant goes to exactly one of several concurrent clients', async ()
   const { clock, createClient } = setUp()
   const clients = [1, 2, 3].map(() => createClient(1_000))
 
+  // The clients start at the same virtual instant, so each finds no Lease and tries to create it.
   const leases = await clock.advanceUntil(Promise.all(clients.map((client) => client.tryAcquire('k'))))
 
   expect(leases.filter((lease) => lease !== null)).toHaveLength(1)

@@ -87,6 +87,7 @@ it('exactly one of two new processes takes over from a dead holder', async () =>
   await clock.advanceUntil(startProcess().acquire('k', { renew: false }))
   await clock.advance(60_000)
 
+  // Both processes start at the same virtual instant, so they finish waiting out the TTL together.
   const attempts = Promise.all([startProcess().tryAcquire('k'), startProcess().tryAcquire('k')])
 
   expect((await measure(attempts)).seconds).toBe(30)

@@ -286,6 +286,7 @@ describe.concurrent('the Lease object', () => {
     const key = uniqueKey()
     const clients = [1, 2, 3].map(() => createLeases({ store: createStore(), callTimeoutMs: 10_000, waitMs: 0 }))
 
+    // The order of the requests is not forced here. first-grant.test.ts runs the same race in virtual time.
     const leases = await Promise.all(clients.map((client) => client.tryAcquire(key)))
 
     expect(leases.filter((lease) => lease !== null)).toHaveLength(1)

@@ -81,6 +81,7 @@ describe.concurrent('network faults', () => {
     const naive = createNaiveElector(await fixture.createBucket(uniqueBucketName()), 'naive', TTL_MS)
     await naive.tryAcquireOrRenew()
 
+    // The proxy delays each response by 350 ms, so further renewals become due while one is still in flight.
     proxy.slow(350, 'toClient')
     await Promise.all([lease.renew(), lease.renew()])
     await waitUntil('five renewals', () => countEvents('renewed') >= 5)

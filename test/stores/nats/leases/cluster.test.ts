@@ -108,6 +108,8 @@ describe('nats, three servers', () => {
       await waitUntil(description, () => terms.length > termsBefore + 2)
     }
 
+    // A server without the bucket is killed and restarted first, and then the bucket's server. The kills are not timed
+    // to a step of the clients, but three new terms must start before each kill and after the last one.
     const campaigns = [campaign(otherServers), campaign([bucketServer, ...otherServers])]
     await waitForThreeMoreTerms('the first terms')
     for (const server of [otherServers[0] as NatsServer, bucketServer, ...(SOAK ? [bucketServer] : [])]) {

@@ -201,6 +201,8 @@ describe('network faults', () => {
       abortedAtMs = performance.now()
     })
 
+    // The proxy holds back the holder's renewals. Its deadline must pass before the directly connected waiter takes
+    // over.
     proxy.hang()
     const secondLease = await waiter.acquire('k', { waitMs: 30_000 })
     const takenOverAtMs = performance.now()
@@ -365,6 +367,7 @@ describe('holders', () => {
     const bucketName = uniqueBucketName()
     const stores = await Promise.all(Array.from({ length: 8 }, () => fixture.createStore(bucketName)))
 
+    // The order is not forced. The clients start together on separate connections, so their writes normally conflict.
     const results = await Promise.all(stores.map((store) => store.acquire(makeRequest())))
 
     expect(results.filter(({ is }) => is === 'granted')).toHaveLength(1)

@@ -98,6 +98,7 @@ it('inspect does not show a lease as revoked if a late revocation has reached on
   const caller = client()
   await caller.acquireOrThrow('a')
   await servers[0]?.connect().revoke('k')
+  // Node 2 replies late, so the first majority consists of nodes 0 and 1, which disagree about the revocation.
   caller.connections[2]?.always('inspect', { delayAfterMs: LATE_MS })
 
   const { answer } = await caller.advanceUntilSettled(caller.store.inspect('k'))

@@ -10,6 +10,7 @@ describe('late votes', () => {
     holder.hangConnections(2) // leaves node 2 free
     await holder.acquireOrThrow('b')
     const contender = client()
+    // Nodes 0 and 1 refuse immediately. The delayed acquire gets the vote of node 2 afterwards, before its timeout.
     contender.connections[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
 
     expect(await contender.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
@@ -25,6 +26,7 @@ describe('late votes', () => {
     holder.hangConnections(3, 4) // leaves nodes 3 and 4 free
     await holder.acquireOrThrow('b')
     const contender = client()
+    // Nodes 0 to 2 refuse immediately, and node 3 votes. The acquire reaches node 4 only after it has timed out.
     contender.connections[4]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
 
     expect(await contender.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
@@ -68,6 +70,7 @@ describe('late votes', () => {
     holder.hangConnections(2) // leaves node 2 free
     await holder.acquireOrThrow('b')
     const contender = client()
+    // Nodes 0 and 1 refuse immediately. Node 2 votes at 5 ms, and that vote is undone before the retry at 10 ms.
     contender.connections[2]?.next('acquire', { delayBeforeMs: 5 })
     contender.connections[2]?.always('withdraw', { delayBeforeMs: 50 })
     expect(await contender.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
@@ -87,6 +90,7 @@ describe('late votes', () => {
     holder.hangConnections(2) // leaves node 2 free
     await holder.acquireOrThrow('b')
     const contender = client()
+    // Node 2 votes after the refusal. The release of that vote is lost, and the first withdrawal fails.
     contender.connections[2]?.next('acquire', { delayBeforeMs: 5 })
     contender.connections[2]?.next('release', { dropBefore: true })
     contender.connections[2]?.next('withdraw', { dropBefore: 'error' })
@@ -101,6 +105,7 @@ describe('late votes', () => {
   it('a node refuses an acquire that reaches it long after the lease was released', async () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const holder = client()
+    // The acquire for node 2 is delayed far beyond its timeout, so the withdrawal of the claim overtakes it.
     holder.connections[2]?.next('acquire', { delayBeforeMs: TTL_MS / 2 })
     await holder.acquireOrThrow('a')
 
@@ -113,6 +118,7 @@ describe('late votes', () => {
   it('a release waits for an unanswered acquire on the same node', async () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const holder = client()
+    // Nodes 0 and 1 grant the lease, which is released while the delayed acquire is still in flight to node 2.
     holder.connections[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
     await holder.acquireOrThrow('a')
 
@@ -143,6 +149,7 @@ describe('late votes', () => {
   it('an acquire is refused if its claim is withdrawn while the votes of a majority are in flight', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const contender = client()
+    // All nodes vote immediately, but the replies of nodes 1 and 2 are delayed until after the withdrawal.
     for (const index of [1, 2]) contender.connections[index]?.next('acquire', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
     const acquiring = contender.store.acquire(contender.makeAcquireRequest('a'))
     await clock.settle()

@@ -252,6 +252,7 @@ describe('five masters', () => {
   it('in a partition, the majority side works, and the minority side gets StoreError until it heals', async () => {
     const minoritySide = await fixture.connect({ nodeTimeoutMs: 1_500 })
     const majoritySide = await fixture.connect()
+    // While these proxies hang, the minority side reaches only nodes 3 and 4, and the majority side nodes 0 to 2.
     const crossingProxies = [...minoritySide.proxies.slice(0, 3), ...majoritySide.proxies.slice(3)]
     const key = uniqueName()
     await waitUntil('a first grant', () => acquireOrThrow(minoritySide.store, uniqueName(), 'a').catch(() => undefined))

@@ -118,6 +118,7 @@ describe('undoing votes', () => {
     await rival.acquireOrThrow('b')
     servers[2]?.restartEmpty()
     const contender = client()
+    // Nodes 0 and 1 refuse immediately, and the grant of node 2 arrives 20 ms later.
     contender.connections[2]?.next('acquire', { delayAfterMs: 20 })
 
     expect(await contender.acquire('a')).toMatchObject({ is: 'held' })
@@ -148,6 +149,7 @@ describe('a handover', () => {
   it('a handover cancels a running attempt of the replaced claim', async () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const caller = client()
+    // All nodes grant claim a, but their replies take 50 ms. The handover to claim b starts at 10 ms.
     for (const connection of caller.connections) connection.next('acquire', { delayAfterMs: 50 })
     const replacedAttempt = caller.store.acquire(caller.makeAcquireRequest('a'))
     await clock.advance(10)
@@ -195,6 +197,7 @@ describe('a handover', () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const caller = client()
     await caller.acquireOrThrow('a')
+    // Only node 0 gets the handover, so claim b is on that node while claim a is still on the other two.
     for (const index of [1, 2]) caller.connections[index]?.next('acquire', { dropBefore: 'error' })
 
     expectStoreError(await caller.acquire('b', { replaces: 'a' }), 'none')
@@ -205,6 +208,7 @@ describe('a handover', () => {
 
   it('a refused handover ends both claims on a node that did not reply', async () => {
     const { contender, clock, servers } = await setUpRivalMajority()
+    // Node 2 has claim a, and the handover to it is lost. The test delivers a copy after the refusal.
     await servers[2]?.connect().acquire(contender.makeAcquireRequest('a'))
     contender.connections[2]?.next('acquire', { dropBefore: true })
 
@@ -297,6 +301,7 @@ describe('a renewal', () => {
     const holder = client()
     await holder.acquireOrThrow('a')
     servers[1]?.restartEmpty()
+    // Nodes 0 and 2 renew immediately, and node 1 reports the missing lease 20 ms later.
     holder.connections[1]?.next('renew', { delayAfterMs: 20 })
 
     expect(await holder.renew('a')).toBe('renewed')
@@ -373,6 +378,7 @@ describe('a reply that arrives after its timeout', () => {
   it('once a node has replied late to the acquire, the lease is released there instead of withdrawn', async () => {
     const { client, clock, servers } = createVirtualQuorum(3)
     const holder = client({ answersLate: true })
+    // On node 2, the acquire times out at 100 ms and is granted at 300 ms. The release follows at 400 ms.
     holder.connections[2]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
     await holder.acquireOrThrow('a')
     await clock.advance(4 * NODE_TIMEOUT_MS)
@@ -407,6 +413,7 @@ describe('the end of a claim', () => {
     const { client, clock, holders } = createVirtualQuorum(3)
     const holder = client()
     await holder.acquireOrThrow('a')
+    // All nodes grant the repeated acquire, but their replies take 50 ms. The release starts at 10 ms.
     for (const connection of holder.connections) connection.next('acquire', { delayAfterMs: 50 })
     const repeatedAcquire = holder.store.acquire(holder.makeAcquireRequest('a'))
     await clock.advance(10)
@@ -435,6 +442,7 @@ describe('the end of a claim', () => {
   it('a claim is refused without any request while it is being withdrawn from the nodes', async () => {
     const { client, clock } = createVirtualQuorum(3)
     const contender = client()
+    // The withdrawal takes 50 ms to reach the nodes, and the acquire starts at 10 ms.
     for (const connection of contender.connections) connection.next('withdraw', { delayBeforeMs: 50 })
     const withdrawal = contender.store.withdraw('k', 'a')
     await clock.advance(10)
@@ -470,6 +478,7 @@ describe('a request that was never sent', () => {
     const { client, clock } = createVirtualQuorum(1)
     const contender = client()
     const connection = contender.connections[0] as FaultyStore
+    // The acquire waits for the id check, which finishes only after the acquire has timed out.
     Object.assign(connection, {
       serverId: () => new Promise((resolve) => void clock.setTimer(1.5 * NODE_TIMEOUT_MS, () => resolve('server 0'))),
     })

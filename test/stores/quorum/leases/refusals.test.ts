@@ -104,6 +104,7 @@ it('the split votes of crashed rivals delay a refusal by about one call timeout,
 
 it('the loser of a split vote gets its answer only when its vote is undone', async () => {
   const { contender, holders } = await setUpVotes(['a', 'b', 'free'])
+  // The contender gets only the vote of node 2. Its release is delayed, so an early answer would leave it visible.
   contender.connections[2]?.always('release', { delayBeforeMs: LATE_MS })
 
   expect(await contender.acquire('loser')).toMatchObject({ because: 'ended' })

@@ -47,6 +47,7 @@ describe('healing after a renewal', () => {
     const holder = client({ nodeTimeoutMs: 2 * TTL_MS })
     await holder.acquireOrThrow('a')
     servers[1]?.restartEmpty()
+    // Healing is sent as an acquire. It reaches node 1 half a TTL after the expiry, but before its timeout.
     holder.connections[1]?.always('acquire', { delayBeforeMs: 1.5 * TTL_MS })
 
     expect(await holder.renew('a')).toBe('renewed')
@@ -148,6 +149,7 @@ describe('healing after a renewal', () => {
     await client().acquireOrThrow('c')
     const adopter = client()
     servers[0]?.restartEmpty()
+    // Node 0 has lost the lease and the read to node 1 is dropped, so only node 2 reports the token.
     adopter.connections[1]?.next('inspect', { dropBefore: true })
 
     expect(await adopter.renew('c')).toBe('renewed')

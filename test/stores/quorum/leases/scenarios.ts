@@ -25,6 +25,7 @@ export const scenarios = {
       minoritySide.hangConnections(3, 4)
       await minoritySide.acquire('warm-up', { key: 'other' })
 
+      // The partition leaves the first client with nodes 0 and 1, and the second with nodes 2 to 4.
       minoritySide.hangConnections(2)
       majoritySide.hangConnections(0, 1)
       const minorityAnswer = await minoritySide.acquire('a')
@@ -108,6 +109,7 @@ export const scenarios = {
     title: 'when three clients split the vote of three nodes, one is granted without a second attempt',
     async run(createQuorum) {
       const { client, clock } = createVirtualQuorum(3, createQuorum)
+      // Each client reaches a different node 5 ms before the other nodes, and so gets exactly one vote.
       const rivals = [0, 1, 2].map((nearNode) => {
         const rival = client()
         for (const [index, connection] of rival.connections.entries())
@@ -128,6 +130,7 @@ export const scenarios = {
     title: 'when two clients get two of four nodes each, both are answered and one is granted',
     async run(createQuorum) {
       const { client, clock } = createVirtualQuorum(4, createQuorum)
+      // One client reaches nodes 0 and 1 first, and the other nodes 2 and 3. Their other requests arrive 5 ms later.
       const rivals = [0, 2].map((firstNearNode) => {
         const rival = client()
         for (const [index, connection] of rival.connections.entries())

@@ -66,6 +66,7 @@ const CLEAN_EXIT = { code: 0, stderr: '' }
 
 describe('the SQLite store in several processes', () => {
   it('six processes that create the file concurrently all get their lease', async () => {
+    // The order is left to the operating system. open-file-cases.ts forces the critical orders within one process.
     const processes = Array.from({ length: 6 }, (_, index) => startWorker({ job: 'open', name: `p${index}` }))
 
     expect(await Promise.all(processes.map(({ exited }) => exited))).toEqual(processes.map(() => CLEAN_EXIT))
@@ -96,6 +97,7 @@ describe('the SQLite store in several processes', () => {
       const Database = await loadDriver('libsql')
       const store = sqliteStore({ path, Database })
 
+      // Each worker writes in a loop, and is killed at an arbitrary point once it has printed some progress.
       for (let round = 0; round < 4; round++) {
         const { child, output, exited } = startWorker({ job: 'write', driver, name: `p${round}` })
         await waitUntil('the program has printed three lines', () => output.length > 2)
