@@ -123,6 +123,7 @@ describe.concurrent('etcd: common bugs of locks', () => {
     const naiveLock = createNaiveLock(url, key, 'a', 3_000)
     await naiveLock.acquire()
 
+    // The proxy blocks both holders' requests. A rival bypasses it, and retries until the key has expired.
     proxy.hang()
     const rivalStore = createStore()
     await waitUntil('the next holder', async () => (await rivalStore.acquire(makeRequest(key, 'b'))).is === 'granted')
@@ -170,6 +171,7 @@ describe.concurrent('etcd: common bugs of locks', () => {
     const naiveLock = createNaiveLock(url, key, 'a', TTL_MS)
     await naiveLock.acquire()
 
+    // Each fault lasts until a renewal has failed. The proxy then heals, long before the TTL expires.
     for (const startFault of [() => proxy.refuse(), () => proxy.swallowReplies()]) {
       const failuresBefore = failedRenewals
       startFault()

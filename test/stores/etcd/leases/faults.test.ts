@@ -200,6 +200,7 @@ describe('etcd behind a proxy', () => {
     const key = newKey()
     const lease = await client.acquire(key, { ttlMs: 3_000, marginMs: 500, waitMs: 30_000 })
 
+    // The proxy blocks the holder's renewals until its key has expired and another client has acquired it.
     proxy.hang()
     await waitUntil('the loss of the lease', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })

@@ -317,6 +317,7 @@ describe('revoke', () => {
     const { store, intercept, countRequests } = setUp()
     const lease = makeLease()
     await store.acquire(lease)
+    // The second read of the remaining time falls between the two writes, so the key changes hands there.
     intercept('/lease/timetolive', async (send) => {
       if (countRequests('/lease/timetolive') === 2) {
         await store.release(lease)
@@ -390,6 +391,7 @@ it('prune deletes a key whose lease has expired, but keeps one that is acquired 
   expect(await store.prune()).toBe(0) // By default, it keeps keys for 24 hours.
 
   skipTime(25 * HOUR_MS)
+  // After `prune` has read both keys, another process acquires one of them just before the deletion is sent.
   intercept('/kv/txn', async (send, body) => {
     if (body.includes('request_delete_range')) await setUp(store.prefix).store.acquire({ ...reacquired, claim: 'b' })
     return send()

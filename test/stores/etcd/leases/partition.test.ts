@@ -39,6 +39,7 @@ describe('a partitioned etcd cluster of three members', () => {
     })
     const lease = await retry('a lease', () => client.acquire('held'))
 
+    // The leader loses its peers while the lease is held. It must neither grant the free key nor report the held one.
     cluster.isolate(leader)
     const isolatedCalls = ['held', 'free'].flatMap((key) => [
       resultOrError(isolatedStore.acquire(makeRequest(key, 'x'), { timeoutMs: 2_000 })),
@@ -82,6 +83,7 @@ describe('a partitioned etcd cluster of three members', () => {
     const store = createStore(follower.url, ...cluster.urls.filter((url) => url !== follower.url))
     await useFirstEndpoint(store)
 
+    // The store has chosen the follower before the partition, so its first acquire goes there and fails.
     cluster.isolate(follower)
     const error = await resultOrError(store.acquire(makeRequest('follower', 'a'), { timeoutMs: 1_000 }))
     expect(error).toBeInstanceOf(StoreError)
@@ -102,6 +104,7 @@ describe('a partitioned etcd cluster of three members', () => {
     const client = createLeases({ store: createStore(...cluster.urls) })
     const lease = await retry('a lease', () => client.acquire('lost', { ttlMs: 3_000 }))
 
+    // No member has a majority, so the holder cannot renew. The partition lasts until its deadline has passed.
     cluster.isolate(...cluster.nodes)
     const acquires = cluster.urls.flatMap((url) =>
       ['lost', 'other'].map(async (key) => {

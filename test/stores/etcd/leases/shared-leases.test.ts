@@ -242,6 +242,7 @@ describe.concurrent('shared etcd leases', () => {
     const keptKey = newKey()
     await store.acquire(makeRequest(keptKey, 'a'))
 
+    // etcd applies this acquire, but its response is lost, so the store never renews the key.
     shouldLoseResponse = true
     const error = await store.acquire(makeRequest(orphanedKey, 'a')).catch((thrown) => thrown)
     expect(error).toMatchObject({ outcome: 'unknown' })

@@ -187,6 +187,7 @@ it(
     const writers = await Promise.all(clientKinds.map(async (kind) => openProcess(await kind.sentinel(replication))))
     for (const writer of writers) await writer.cache.invalidateTag('all').then(writer.becomeIdle)
 
+    // The writers are idle before the primary dies, so only the disconnect can make them check the status again.
     const [primary, replica] = replication.servers as [RedisServer, RedisServer]
     await primary.kill()
     await replication.failOverTo(replica)

@@ -136,6 +136,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
       const proxyTarget = { port: hungServer.port }
       const proxy = await startProxy(proxyTarget, test)
 
+      // The first connection reaches the frozen server. Only then does the proxy lead new ones to the healthy server.
       const acquiring = redisStore(connectTo(clientName, proxy.port, test)).acquire(makeAcquireRequest('key', 'a'))
       await waitUntil('the first connection', () => proxy.counts.accepted === 1)
       proxyTarget.port = healthyServer.port
@@ -192,6 +193,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
     const store = redisStore(openConnection(create, test))
     await store.inspect('connected')
 
+    // The first client keeps trying to reach the dead server. Its replacement connects to the second server.
     await firstServer.kill()
 
     await test.expect(store.inspect('key')).rejects.toThrow('Connection is closed')

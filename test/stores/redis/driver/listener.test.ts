@@ -360,6 +360,7 @@ describe.concurrent.each(topologyClientKinds)('$name, with a Sentinel failover',
         async () => (await redisCli(replica.port, 'exists', `holdfast:${key}`)) === '1',
       )
 
+      // The replica has the record with its waiter, so the primary can die. The release follows the new subscription.
       const wakeUpsBeforeFailover = fixture.wakeUps
       await primary.kill()
       await sentinels.failOverTo(replica)

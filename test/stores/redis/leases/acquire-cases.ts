@@ -34,6 +34,7 @@ export const acquireCases: ServerCase[] = [
       const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 1_000 })
       await (await client.acquire('warm')).release()
 
+      // The server grants the lease, but the proxy discards the reply until the caller has given up.
       proxy.swallowReplies()
       await settleWithin(client.acquire('k', { ttlMs: 60_000, waitMs: 0 }))
       await expectEventually('the acquire never arrived', async () => (await fixture.inspect('k')).held)
@@ -52,6 +53,7 @@ export const acquireCases: ServerCase[] = [
       const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 1_000 })
       await (await client.acquire('warm')).release()
 
+      // The server grants the lease, but the proxy discards replies until the first attempt has timed out.
       proxy.swallowReplies()
       const acquire = settleWithin(client.acquire('k', { ttlMs: 60_000, waitMs: fixture.waitLimitMs }), 40_000)
       await expectEventually('the acquire never arrived', async () => (await fixture.inspect('k')).held)
@@ -116,6 +118,7 @@ export const acquireCases: ServerCase[] = [
       const client = await fixture.connect({ port: proxy.port, callTimeoutMs: 9_000 })
       await (await client.acquire('warm', { renew: false })).release()
 
+      // The server grants the lease immediately, and the proxy delays the reply for longer than the TTL.
       proxy.slow(1_400, 'toClient')
       const { error } = await settleWithin(client.acquire('k', { ttlMs: 1_000, waitMs: 0, renew: false }), 20_000)
 
@@ -203,6 +206,7 @@ export const acquireCases: ServerCase[] = [
       const acquire = waiter.acquire('k', { waitMs: 50_000, wait: 'for a message' })
       await expectEventually('the waiter never subscribed', () => wakeUpProxy.counts.bytesToClient > 0)
 
+      // The proxy also refuses reconnects until the release has been published, so that wake-up is lost.
       wakeUpProxy.refuse()
       wakeUpProxy.cut()
       await lease.release()

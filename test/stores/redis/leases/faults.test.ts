@@ -99,6 +99,7 @@ describe.each(clientKinds)('$name', (kind) => {
     const { proxy, proxiedStore } = await setUpWithProxy()
     await acquireOrThrow(proxiedStore, uniqueName(), 'warm')
 
+    // The proxy forwards nothing, and resets the connection while the acquire is pending.
     proxy.hang()
     const acquiring = proxiedStore.acquire(makeAcquireRequest(uniqueName(), 'a')).catch((error: unknown) => error)
     proxy.cut()
@@ -114,6 +115,7 @@ describe.each(clientKinds)('$name', (kind) => {
     const key = uniqueName()
     const firstToken = await acquireOrThrow(proxiedStore, key, 'a')
 
+    // The proxy discards replies until the server has applied the handover. Healing it resets the connection.
     proxy.swallowReplies()
     const lostHandover = proxiedStore
       .acquire(makeAcquireRequest(key, 'b', { replaces: 'a' }))
@@ -134,6 +136,7 @@ describe.each(clientKinds)('$name', (kind) => {
     const marginMs = 300_000
     const lease = await leases.acquire(uniqueName(), { ttlMs: HOUR_MS, marginMs })
 
+    // The proxy lets no renewal through, and the client's clock skips to the deadline.
     proxy.hang()
     clock.skip(HOUR_MS - marginMs)
 

@@ -128,6 +128,7 @@ describe('one server without a replica', () => {
     )
     const connectionId = await waitForBlockedConnection(fixture.port)
 
+    // The WAIT is still blocked when `close` is called, and ends only afterwards.
     const closing = store.close()
     await forceWaitTimeout(fixture.port)
 
