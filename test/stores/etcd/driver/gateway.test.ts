@@ -94,12 +94,15 @@ describe('the JSON gateway of etcd', () => {
     await waiter?.close()
   })
 
-  it('if the first endpoint has no gateway, the next one grants a single acquire and then concurrent ones', async () => {
-    const store = createStore({ endpoints: [serverWithoutGateway.url, server.url] })
+  it('if the first endpoint has no gateway, both single and concurrent acquires go to the next one', async () => {
+    const endpoints = [serverWithoutGateway.url, server.url]
+    const firstStore = createStore({ endpoints })
+    expect(await firstStore.acquire(makeRequest('alone'))).toMatchObject({ is: 'granted' })
+    await firstStore.close()
+
+    // A new store is needed, because the first one has already switched to the working endpoint.
+    const store = createStore({ endpoints })
     const keys = ['one', 'two', 'three']
-
-    expect(await store.acquire(makeRequest('alone'))).toMatchObject({ is: 'granted' })
-
     const results = await Promise.all(keys.map((key) => store.acquire({ ...makeRequest(key), shares: true })))
     expect(results).toMatchObject(keys.map(() => ({ is: 'granted' })))
     await store.close()

@@ -237,7 +237,8 @@ describe('one server with a replica', () => {
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
 
       await replica.freeze()
-      await expect(shortTimeoutStore.acquire(makeAcquireRequest(uniqueName(), 'b'))).rejects.toMatchObject({
+      const unconfirmedKey = uniqueName()
+      await expect(shortTimeoutStore.acquire(makeAcquireRequest(unconfirmedKey, 'b'))).rejects.toMatchObject({
         outcome: 'unknown',
         message: expect.stringContaining('1 replicas had to confirm it'),
       })
@@ -246,6 +247,8 @@ describe('one server with a replica', () => {
 
       replica.thaw()
       expect(await acquireOrThrow(store, key, 'a')).toBe(token)
+      expect(await store.acquire(makeAcquireRequest(unconfirmedKey, 'b'))).toMatchObject({ is: 'granted' })
+      expect(await store.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       await close()
     }
 
@@ -254,7 +257,7 @@ describe('one server with a replica', () => {
 })
 
 describe('Sentinel with a replica', () => {
-  it('through Sentinel, one replica confirms grants and renewals, and a grant that needs two fails', async () => {
+  it('through Sentinel, grants and renewals wait for the replica, and fail if they need two', async () => {
     const replication = await RedisReplication.start()
     const [primary, replica] = replication.servers as [RedisServer, RedisServer]
     const readOffset = async (field: RegExp) =>
@@ -282,6 +285,13 @@ describe('Sentinel with a replica', () => {
       await waitUntil('the confirmation', async () => (await readOffset(/slave0:.*offset=(\d+)/)) >= primaryOffset)
       await forceWaitTimeout(primary.port)
       await rejection
+
+      const shortTimeoutStore = redisStore(client, { replicas: 2, replicasTimeoutMs: 100 })
+      const renewal = shortTimeoutStore.renew([{ key: keys[0] ?? '', claim: 'a', ttlMs: 2 * HOUR_MS }])
+      await expect(renewal, kind.name).rejects.toMatchObject({
+        outcome: 'unknown',
+        message: expect.stringContaining('2 replicas had to confirm it'),
+      })
 
       for (const key of keys) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       await close()

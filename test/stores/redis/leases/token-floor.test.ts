@@ -36,14 +36,16 @@ async function setUp() {
   return { store: await fixture.createStore({ prefix }), redis, prefix, floorKey, stepClockBackAnHour }
 }
 
-it('released keys expire within minutes, and leave only one floor with their highest token', async () => {
+it('released keys are kept for a few minutes, and leave only one floor with their highest token', async () => {
   const { store, redis, prefix, floorKey } = await setUp()
 
   let lastToken = 0
   for (const key of ['a', 'b', 'c']) {
     lastToken = await acquireOrThrow(store, key, 'a', { ttlMs: 30_000 })
     await store.release(makeGrant(key, 'a'))
-    expect(await redis.pttl(prefix + key)).toBeLessThanOrEqual(330_000) // the TTL plus the default retention
+    const keptForMs = await redis.pttl(prefix + key)
+    expect(keptForMs).toBeGreaterThan(240_000) // the default retention, less a minute for a slow machine
+    expect(keptForMs).toBeLessThanOrEqual(330_000) // the TTL plus the default retention
     await redis.del(prefix + key) // instead of waiting for the expiry
   }
 

@@ -213,14 +213,14 @@ describe('in a Cluster', () => {
     await close()
   })
 
-  it('a standalone client that acquires a key of another node is told that it talks to a Cluster', async () => {
+  it('a standalone client that acquires a key of another node is told to use a Cluster client', async () => {
     const key = uniqueName()
     const owner = await cluster.findSlotOwner(hashSlot(`holdfast:${key}`))
     const client = new Redis({ port: cluster.ports.find((port) => port !== owner.port) ?? 0 })
 
     await expect(redisStore(client).acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject({
       outcome: 'none',
-      message: expect.stringContaining('this client talks to one node of a Cluster'),
+      message: expect.stringContaining('this client talks to one node of a Cluster, use new Cluster(...)'),
     })
 
     client.disconnect()
