@@ -1,4 +1,5 @@
-// Compares the declarations of all built entries with test/api-report.txt. With --write, it rewrites that file.
+// Catches accidental changes to the public types, by comparing the declarations of all built entries with
+// test/api-report.txt. With --write, it rewrites that file.
 import { execFileSync, spawnSync } from 'node:child_process'
 import { copyFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -33,7 +34,7 @@ const CONFIG = {
 }
 
 process.chdir(ROOT)
-generate()
+generateReport()
 if (process.argv.includes('--write')) {
   copyFileSync(GENERATED, COMMITTED)
   console.log(`wrote ${COMMITTED}`)
@@ -45,19 +46,20 @@ if (process.argv.includes('--write')) {
   process.exitCode = 1
 }
 
-function generate(): void {
+function generateReport(): void {
   const config = join(FOLDER, 'api-extractor.json')
   rmSync(FOLDER, { recursive: true, force: true })
   mkdirSync(FOLDER, { recursive: true })
-  writeFileSync(join(FOLDER, CONFIG.mainEntryPointFilePath), allEntries())
+  writeFileSync(join(FOLDER, CONFIG.mainEntryPointFilePath), reexportAllEntries())
   writeFileSync(config, JSON.stringify(CONFIG))
+
   // Its output is shown only after a failure, because it always warns that the report in this folder is new.
   const args = ['run', '--local', '--config', config]
   execFileSync('node_modules/.bin/api-extractor', args, { stdio: 'pipe', encoding: 'utf8' })
 }
 
 /** API Extractor reads one module, so each entry becomes a namespace of it, such as `holdfast_testing_proxy`. */
-function allEntries(): string {
+function reexportAllEntries(): string {
   const entries: Record<string, string | { default: string }> = JSON.parse(readFileSync('package.json', 'utf8')).exports
   const lines = Object.entries(entries).flatMap(([entry, target]) => {
     if (typeof target === 'string') return []

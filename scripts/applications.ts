@@ -1,5 +1,5 @@
-// Installs each application of examples/ from the tarball, outside of this repository, and runs it with two processes.
-// With an argument, it checks only that application.
+// Checks that the applications in examples/ work for a user: installs each one from the tarball, outside this
+// repository, and runs it with two processes. With an argument, it checks only that application.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -14,16 +14,17 @@ const CHECKS = { nestjs: checkNestjs, fastify: checkFastify, express: checkExpre
 
 const [only] = process.argv.slice(2)
 const postgres = await PostgresServer.start()
-const work = mkdtempSync(join(tmpdir(), 'holdfast-applications-'))
+const workFolder = mkdtempSync(join(tmpdir(), 'holdfast-applications-'))
 try {
-  const packed = await npm(ROOT, ['pack', '--ignore-scripts', '--silent', '--pack-destination', work])
-  const tarball = join(work, packed.trim())
+  const packed = await npm(ROOT, ['pack', '--ignore-scripts', '--silent', '--pack-destination', workFolder])
+  const tarball = join(workFolder, packed.trim())
   const chosen = Object.entries(CHECKS).filter(([name]) => only === undefined || only === name)
+
   await Promise.all(
     chosen.map(async ([name, check]) => {
       let application: Application | undefined
       try {
-        application = await Application.install(name, { work, tarball, postgres })
+        application = await Application.install(name, { workFolder, tarball, postgres })
         await check(application)
         console.log(`examples/${name} works with two processes`)
       } catch (error) {
@@ -37,5 +38,5 @@ try {
   )
 } finally {
   await postgres.stop()
-  rmSync(work, { recursive: true, force: true, maxRetries: 3 })
+  rmSync(workFolder, { recursive: true, force: true, maxRetries: 3 })
 }

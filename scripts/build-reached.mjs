@@ -5,15 +5,18 @@ import { dirname, join, relative } from 'node:path'
 const RELATIVE_IMPORT = /(?:\bfrom |\bimport ?\(?)['"](\.\.?\/[^'"]+)\.js['"]/g
 
 /**
- * Returns the files in `modules` of these entries, and all that they import, directly or not. `entries` are paths as in
- * package.json, and `extension` is .js or .d.ts.
+ * Returns the entries' files in `modulesFolder`, and every file that they import, directly or indirectly. `entries` are
+ * paths as in package.json, and `extension` is .js or .d.ts.
  */
-export function reachedFrom(entries, modules, extension) {
-  const reached = new Set(entries.map((path) => join(modules, relative('dist', path)).replace(/\.js$/, extension)))
+export function findReachableFiles(entries, modulesFolder, extension) {
+  const reached = new Set(
+    entries.map((path) => join(modulesFolder, relative('dist', path)).replace(/\.js$/, extension)),
+  )
+  // The loop also visits the files that it adds to the set.
   for (const file of reached) {
     for (const [, path] of readFileSync(file, 'utf8').matchAll(RELATIVE_IMPORT)) {
       const imported = join(dirname(file), path + extension)
-      // An example in a comment can import a file of its reader.
+      // The pattern also matches examples in doc comments, which can import files that only a user's project has.
       if (existsSync(imported)) reached.add(imported)
     }
   }

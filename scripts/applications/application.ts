@@ -1,4 +1,4 @@
-// An installed copy of one application of examples/, with its database and its processes.
+// Installs one application from examples/, and manages its database and its processes for the checks in this folder.
 import assert from 'node:assert/strict'
 import { type ChildProcessWithoutNullStreams, execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -11,10 +11,13 @@ import { freePort } from '../../test/servers/ports.js'
 import type { PostgresServer } from '../../test/servers/postgres.js'
 import { waitUntil } from '../../test/servers/waiting.js'
 
-/** Other steps of the test run share the machine. */
+/** Generous, because other steps of the test run share the machine. */
 const TIMEOUT_MS = 120_000
 
-/** A job that runs every two seconds rightly skips a time on a busy machine. Node adds a hint to the first warning. */
+/**
+ * The lines that a healthy process may print to stderr. On a busy machine, a job that runs every two seconds is right
+ * to skip a run. Node adds a hint to the first warning.
+ */
 const EXPECTED_LINES = /^(.*\[HOLDFAST_RUN_SKIPPED\]|\(Use `node --trace-warnings).*\n/gm
 
 export const eventually = <T>(what: string, condition: () => Promise<T> | T): Promise<NonNullable<T>> =>
@@ -25,8 +28,8 @@ export async function npm(cwd: string, args: readonly string[], env: NodeJS.Proc
   return (await promisify(execFile)('npm', args, { cwd, env: { ...process.env, ...env } })).stdout
 }
 
-interface Setting {
-  readonly work: string
+interface InstallOptions {
+  readonly workFolder: string
   readonly tarball: string
   readonly postgres: PostgresServer
 }
@@ -37,13 +40,15 @@ export class Application {
   readonly #folder: string
   readonly #env: NodeJS.ProcessEnv
 
-  static async install(name: string, { work, tarball, postgres }: Setting): Promise<Application> {
-    const folder = join(work, name)
+  static async install(name: string, { workFolder, tarball, postgres }: InstallOptions): Promise<Application> {
+    const folder = join(workFolder, name)
     const filter = (path: string) => !['node_modules', 'dist'].includes(basename(path))
     cpSync(join(ROOT, 'examples', name), folder, { recursive: true, filter })
+
     // The other packages come from the application's lock file.
     await npm(folder, ['install', '--prefer-offline', '--no-audit', '--no-fund', `holdfast@file:${tarball}`])
     await npm(folder, ['run', '--if-present', 'build'])
+
     await postgres.sql(`create database ${name}`)
     return new Application(folder, `postgres://postgres@127.0.0.1:${postgres.port}/${name}`)
   }
@@ -68,7 +73,7 @@ export class Application {
     const main = scripts.start.replace(`${scripts.build} && `, '').replace('node ', '')
     const started = new Process(join(this.#folder, main), await freePort(), this.#folder, { ...this.#env, ...env })
     this.processes.push(started)
-    await started.listens()
+    await started.waitUntilListening()
     return started
   }
 
@@ -76,33 +81,34 @@ export class Application {
     return Promise.all([this.start(env), this.start(env)])
   }
 
+  /** Returns the number of rows that the query selects. */
   async count(query: string): Promise<number> {
     return (await this.pool.query(query)).rows.length
   }
 
   async close(): Promise<void> {
-    await Promise.all(this.processes.map((one) => one.kill()))
+    await Promise.all(this.processes.map((started) => started.kill()))
     await this.pool.end()
   }
 }
 
 export class Process {
   output = ''
-  #errors = ''
+  #stderr = ''
   #hasEnded = false
   readonly #port: number
   readonly #child: ChildProcessWithoutNullStreams
-  readonly #ended: Promise<unknown>
+  readonly #exit: Promise<unknown>
 
   constructor(main: string, port: number, cwd: string, env: NodeJS.ProcessEnv) {
     this.#port = port
     this.#child = spawn(process.execPath, [main], { cwd, env: { ...env, HOST: '127.0.0.1', PORT: String(port) } })
     for (const stream of [this.#child.stdout, this.#child.stderr]) stream.on('data', (text) => (this.output += text))
-    this.#child.stderr.on('data', (text) => (this.#errors += text))
-    this.#ended = once(this.#child, 'close').then(() => (this.#hasEnded = true))
+    this.#child.stderr.on('data', (text) => (this.#stderr += text))
+    this.#exit = once(this.#child, 'close').then(() => (this.#hasEnded = true))
   }
 
-  async listens(): Promise<void> {
+  async waitUntilListening(): Promise<void> {
     const responds = () => fetch(this.url, { method: 'HEAD' }).catch(() => false)
     await eventually('the server listens', () => this.#hasEnded || responds())
     assert.ok(!this.#hasEnded, 'the process ended instead of listening')
@@ -123,21 +129,21 @@ export class Process {
     return { status: response.status, body: (await response.json()) as Record<string, unknown> }
   }
 
-  /** Sends SIGTERM, and returns the exit code once the process has ended by itself. */
+  /** Sends SIGTERM, and returns the exit code once the process has exited. */
   async terminate(): Promise<number | null> {
     this.#child.kill('SIGTERM')
     await eventually('the process ends', () => this.#hasEnded)
     return this.#child.exitCode
   }
 
-  /** Terminates the process, which must have printed no other error or warning. */
+  /** Terminates the process, and checks that it printed no unexpected error or warning. */
   async stop(): Promise<void> {
     await this.terminate()
-    assert.equal(this.#errors.replaceAll(EXPECTED_LINES, ''), '')
+    assert.equal(this.#stderr.replaceAll(EXPECTED_LINES, ''), '')
   }
 
   async kill(): Promise<void> {
     this.#child.kill('SIGKILL')
-    await this.#ended
+    await this.#exit
   }
 }

@@ -1,4 +1,4 @@
-// The shutdown that all applications of examples/ share with docs/guides/production.md.
+// Checks the graceful shutdown that docs/guides/production.md describes, and that all applications in examples/ use.
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
@@ -23,26 +23,29 @@ export const SHOP_ROUTES: Routes = {
  * Two signals arrive while a proxy keeps using its connection, and two requests are under way. One of them then sends
  * its body and takes its lock. The other never finishes.
  */
-export async function checkShutdown(started: Process, { read, write }: Routes): Promise<void> {
-  async function begin(key: string) {
+export async function checkShutdown(server: Process, { read, write }: Routes): Promise<void> {
+  async function sendHeaders(key: string) {
     const { authorization, path } = write
     const headers = { authorization, 'idempotency-key': key, 'content-type': 'application/json' }
-    const post = request(started.url + path, { method: 'POST', headers: { ...headers, expect: '100-continue' } })
+    const post = request(server.url + path, { method: 'POST', headers: { ...headers, expect: '100-continue' } })
+    // "100 Continue" proves that the server has the request, and is waiting for its body.
     await once(post, 'continue')
     return post
   }
-  const [slow, stuck] = await Promise.all([begin('slow'), begin('stuck')])
-  const cutOff = once(stuck, 'error')
-  const { lastResponse } = await startKeepAliveTraffic(started.url + read)
 
-  const first = started.terminate()
-  await waitUntilNotListening(started.url)
-  const second = started.terminate()
-  const [response] = await once(slow.end(JSON.stringify(write.body)), 'response')
+  const [slowRequest, stuckRequest] = await Promise.all([sendHeaders('slow'), sendHeaders('stuck')])
+  const stuckRequestError = once(stuckRequest, 'error')
+  const { lastResponse } = await startKeepAliveTraffic(server.url + read)
+
+  const firstExitCode = server.terminate()
+  await waitUntilNotListening(server.url)
+  const secondExitCode = server.terminate()
+  const [response] = await once(slowRequest.end(JSON.stringify(write.body)), 'response')
+
   assert.equal(response.resume().statusCode, 201)
   assert.match(await lastResponse, /^HTTP\/1.1 200.*^connection: close/ims)
-  assert.deepEqual(await Promise.all([first, second]), [0, 0])
-  await cutOff
+  assert.deepEqual(await Promise.all([firstExitCode, secondExitCode]), [0, 0])
+  await stuckRequestError
 }
 
 /**
@@ -62,12 +65,13 @@ export async function checkJobAtShutdown(
     values ($1, 'ada', 'tea', 350, now() - interval '1 hour')`,
     [id],
   )
-  const started = await onlyProcess()
+  const server = await onlyProcess()
   await eventually('the job ships the order', () => provider.keys['/shipments'].includes(shipment))
 
-  const exitCode = started.terminate()
-  await waitUntilNotListening(started.url)
+  const exitCode = server.terminate()
+  await waitUntilNotListening(server.url)
   respond()
+
   assert.equal(await exitCode, 0)
   const { rows } = await pool.query('select status from orders where id = $1', [id])
   assert.deepEqual(rows, [{ status: 'paid' }], 'the shutdown has cut off the job')

@@ -13,7 +13,7 @@ import * as memory from 'holdfast/memory'
 import * as mongodb from 'holdfast/mongodb'
 import * as mysql from 'holdfast/mysql'
 import * as postgres from 'holdfast/postgres'
-import * as onRedis from 'holdfast/redis'
+import * as redisEntry from 'holdfast/redis'
 import * as sqlite from 'holdfast/sqlite'
 import * as testing from 'holdfast/testing'
 import { Redis } from 'ioredis'
@@ -38,9 +38,9 @@ declare global {
   var StoreError: typeof core.StoreError
   var StaleTokenError: typeof core.StaleTokenError
   var memoryStore: typeof memory.memoryStore
-  var redisStore: typeof onRedis.redisStore
-  var redisConnection: typeof onRedis.redisConnection
-  var redisFence: typeof onRedis.redisFence
+  var redisStore: typeof redisEntry.redisStore
+  var redisConnection: typeof redisEntry.redisConnection
+  var redisFence: typeof redisEntry.redisFence
   var sqliteStore: typeof sqlite.sqliteStore
   var sqliteFence: typeof sqlite.sqliteFence
   var sqliteCanLoseWrites: typeof sqlite.sqliteCanLoseWrites
@@ -69,7 +69,7 @@ declare global {
   var mysqlRecordsSchema: typeof mysql.mysqlRecordsSchema
   var postgresRecords: typeof postgres.postgresRecords
   var postgresRecordsSchema: typeof postgres.postgresRecordsSchema
-  var redisRecords: typeof onRedis.redisRecords
+  var redisRecords: typeof redisEntry.redisRecords
   var sqliteRecords: typeof sqlite.sqliteRecords
   var sqliteTransactionRecords: typeof sqlite.sqliteTransactionRecords
   var idempotent: typeof http.idempotent
@@ -91,14 +91,14 @@ declare global {
   var plainCodec: typeof idempotency.plainCodec
   var UnknownOutcomeError: typeof idempotency.UnknownOutcomeError
   var records: idempotency.Records
-  /** An outward effect, such as a payment: its provider takes an idempotency key too. */
+  /** An external side effect, such as a payment. Its provider also accepts an idempotency key. */
   var charge: (
     amount: number,
     options?: { idempotencyKey?: string; signal?: AbortSignal },
   ) => Promise<{ id: string; amount: number }>
-  /** Asks the provider what became of an earlier charge. */
+  /** Looks up an earlier charge at the provider. */
   var findCharge: (idempotencyKey: string) => Promise<{ id: string; amount: number } | undefined>
-  /** A reader's login: checks the credentials of a request, and returns the user's id. */
+  /** The reader's authentication: checks the credentials of a request, and returns the user's id. */
   var userOf: (authorization: unknown) => string
   /** A reader's own store. */
   var myStore: typeof memory.memoryStore
@@ -133,20 +133,34 @@ declare global {
   var log: (...about: unknown[]) => void
 }
 
-Object.assign(globalThis, core, etcd, http, idempotency, memory, mongodb, mysql, postgres, onRedis, sqlite, testing, {
-  Database: DatabaseSync,
-  orm: knex({ client: 'pg', connection: String(process.env.DATABASE_URL) }),
-  redis: new Redis(String(process.env.REDIS_URL), { lazyConnect: true }),
-  storeRedis: new Redis(String(process.env.REDIS_URL), { lazyConnect: true }),
-  findUser: async (id: number) => ({ id, orgId: 7 }),
-  renameUser: async () => {},
-  sendNextBatch: () => wait(10),
-  myStore: memory.memoryStore,
-  wait: (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, ms)),
-})
+Object.assign(
+  globalThis,
+  core,
+  etcd,
+  http,
+  idempotency,
+  memory,
+  mongodb,
+  mysql,
+  postgres,
+  redisEntry,
+  sqlite,
+  testing,
+  {
+    Database: DatabaseSync,
+    orm: knex({ client: 'pg', connection: String(process.env.DATABASE_URL) }),
+    redis: new Redis(String(process.env.REDIS_URL), { lazyConnect: true }),
+    storeRedis: new Redis(String(process.env.REDIS_URL), { lazyConnect: true }),
+    findUser: async (id: number) => ({ id, orgId: 7 }),
+    renameUser: async () => {},
+    sendNextBatch: () => wait(10),
+    myStore: memory.memoryStore,
+    wait: (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, ms)),
+  },
+)
 
 /** Resets the globals for the next example. Returns a function that cleans up after it. */
-export function fresh(): () => Promise<void> {
+export function resetGlobals(): () => Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-example-'))
   const clock = new testing.VirtualClock()
   const store = memory.memoryStore()
@@ -155,6 +169,7 @@ export function fresh(): () => Promise<void> {
   const db = new DatabaseSync(join(folder, 'app.db'))
   db.exec('create table reports (id text primary key, body text, fence integer not null default 0)')
   db.exec("insert into reports (id, body) values ('daily', '')")
+
   Object.assign(globalThis, {
     store,
     clock,
@@ -176,10 +191,11 @@ export function fresh(): () => Promise<void> {
     compensate: async () => {},
     log: () => {},
   })
-  const before = process.cwd()
+
+  const previousFolder = process.cwd()
   process.chdir(folder)
   return async () => {
-    process.chdir(before)
+    process.chdir(previousFolder)
     await leases.close({ drainMs: 100 }).catch(() => {})
     await cache.close()
     rmSync(folder, { recursive: true, force: true })

@@ -1,22 +1,22 @@
-// Runs the examples of doc comments that its arguments name, one after another in this process.
+// Runs examples from doc comments, one after another in this process. comments.ts passes their files as arguments.
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { pathToFileURL } from 'node:url'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
-import { fresh } from './comments-prelude.js'
+import { resetGlobals } from './comments-prelude.js'
 
-const USERS = 'create table if not exists users (id int primary key, name text)'
-await new pg.Pool().query(USERS)
-await createPool(String(process.env.MYSQL_URL)).query(USERS)
+const CREATE_USERS_TABLE = 'create table if not exists users (id int primary key, name text)'
+await new pg.Pool().query(CREATE_USERS_TABLE)
+await createPool(String(process.env.MYSQL_URL)).query(CREATE_USERS_TABLE)
 
 const billing = createServer((_request, response) => response.end()).listen(0, '127.0.0.1')
 await once(billing, 'listening')
 process.env.BILLING_URL = `http://127.0.0.1:${(billing.address() as AddressInfo).port}`
 
 for (const path of process.argv.slice(2)) {
-  const cleanUp = fresh()
+  const cleanUp = resetGlobals()
   await import(pathToFileURL(path).href).catch((error) => {
     console.error(path, error)
     process.exitCode = 1

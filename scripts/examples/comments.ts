@@ -3,7 +3,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileFolder } from './compiler.js'
-import { ofComments, out, root } from './found.js'
+import { OUTPUT_FOLDER, ofComments, root } from './found.js'
 import { Program } from './program.js'
 import type { Servers } from './servers.js'
 
@@ -11,15 +11,16 @@ import type { Servers } from './servers.js'
 export async function checkComments(servers: Servers, filter: string): Promise<string[]> {
   const examples = ofComments.filter(({ from }) => from.includes(filter))
   if (examples.length === 0) return []
-  const folder = join(out, 'comments')
+
+  const folder = join(OUTPUT_FOLDER, 'comments')
   const pathOf = (name: string) => join(folder, `${name}.ts`)
   for (const { name, code } of examples) writeFileSync(pathOf(name), `${code}\nexport {}\n`)
   compileFolder(folder, ['*.ts', join(root, 'scripts/examples/comments-prelude.ts')], { noEmit: true })
 
   const args = ['--import', import.meta.resolve('tsx'), join(root, 'scripts/examples/comments-run.ts')]
-  const env = await servers.environmentOf('scripts/examples/comments.ts')
+  const env = await servers.createEnvironment('scripts/examples/comments.ts')
   try {
-    await new Program([...args, ...examples.map(({ name }) => pathOf(name))], env, []).succeeds()
+    await new Program([...args, ...examples.map(({ name }) => pathOf(name))], env, []).waitForSuccess()
   } catch (error) {
     return [`doc comments: ${error}`]
   }

@@ -1,11 +1,11 @@
 // Finds the examples: the js and ts code blocks of pages and doc comments. Words after the language say how one runs:
 //
 //   server         it must listen on PORT, and keeps running for the next examples of its page
-//   until-signal   it gets SIGTERM after its first output, and must then end by itself
+//   until-signal   it gets SIGTERM after its first output, and must then exit by itself
 //   continued      it is appended to the block before it
 //   excerpt        it quotes the file of examples/ that its first line names, which scripts/applications.ts runs
 //
-// Lines that only end an example, and that a reader must not paste, follow its block in a comment. They run last:
+// Clean-up code that a reader must not paste goes in a comment after the block. It runs at the end of the example:
 //
 //   <!-- clean-up: await leases.close() -->
 //
@@ -21,7 +21,7 @@ import { dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
 export const root = resolve(dirname(fileURLToPath(import.meta.url)), '../..')
-export const out = join(root, '.cache/examples')
+export const OUTPUT_FOLDER = join(root, '.cache/examples')
 export const LATEST_MODULES = join(root, 'test/clients/latest/node_modules')
 export const SET_UP_PAGE = 'docs/getting-started.md'
 
@@ -38,7 +38,7 @@ export interface Example {
   readonly untilSignal: boolean
 }
 
-export const slugOf = (path: string): string => path.replaceAll(/\W+/g, '-').toLowerCase()
+export const slugify = (path: string): string => path.replaceAll(/\W+/g, '-').toLowerCase()
 
 function checkExcerpt(code: string, from: string): void {
   const [, path = '', quoted = ''] = /^\/\/ (examples\/\S+)\n([\s\S]+)/.exec(code) ?? []
@@ -47,20 +47,20 @@ function checkExcerpt(code: string, from: string): void {
   throw new Error(`${from}: this excerpt is not in a file of examples/:\n${code}`)
 }
 
-/** Applies a diff that can skip lines. A line with `+` goes after the diff's previous line. */
-function patched(code: string, diff: string, from: string): string {
+/** Applies a diff that may omit unchanged lines. A `+` line is inserted after the diff's previous line. */
+function applyDiff(code: string, diff: string, from: string): string {
   const lines = code.split('\n')
-  let next = 0
+  let position = 0
   for (const change of diff.trimEnd().split('\n')) {
     const line = change.slice(1)
     if (change.startsWith('+')) {
-      lines.splice(next++, 0, line)
+      lines.splice(position++, 0, line)
       continue
     }
-    next = lines.indexOf(line, next)
-    if (next === -1) throw new Error(`${from}: the example that this diff changes has no line "${line}"`)
-    if (change.startsWith('-')) lines.splice(next, 1)
-    else next++
+    position = lines.indexOf(line, position)
+    if (position === -1) throw new Error(`${from}: the example that this diff changes has no line "${line}"`)
+    if (change.startsWith('-')) lines.splice(position, 1)
+    else position++
   }
   return lines.join('\n')
 }
@@ -69,50 +69,60 @@ const isSetUp = ({ name }: Example): boolean => name === 'leases'
 
 /** Returns the `leases.mjs` for Postgres, with the cache if `page` imports one. */
 export function setUpFor(page: string): Example {
-  const [plain, withCache] = examplesIn(read(SET_UP_PAGE), SET_UP_PAGE).filter(isSetUp)
-  const setUp = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'/m.test(read(page)) ? withCache : plain
+  const [withoutCache, withCache] = parseExamples(read(SET_UP_PAGE), SET_UP_PAGE).filter(isSetUp)
+  const setUp = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'/m.test(read(page)) ? withCache : withoutCache
   if (setUp === undefined) throw new Error(`${SET_UP_PAGE} does not print the leases.mjs that ${page} needs`)
   return setUp
 }
 
+/** Matches a code block (capturing its language, marks and code), or else a clean-up comment (capturing its code). */
 const BLOCK = /^```(js|ts|diff)( .*)?\n([\s\S]*?)^```|^<!-- clean-up:\s([\s\S]*?)\s-->/gm
 
 /** Returns the examples in the Markdown `text` of the file `from`. */
-export function examplesIn(text: string, from: string): Example[] {
+export function parseExamples(text: string, from: string): Example[] {
   const examples: Example[] = []
   for (const [, language = '', marks = '', code = '', cleanUp] of text.matchAll(BLOCK)) {
-    const last = examples.at(-1)
+    const previous = examples.at(-1)
     if (cleanUp !== undefined) {
-      if (last === undefined) throw new Error(`${from}: a clean-up comment needs an example before it`)
-      examples.splice(-1, 1, { ...last, cleanUp: `${last.cleanUp}${cleanUp}\n` })
+      if (previous === undefined) throw new Error(`${from}: a clean-up comment needs an example before it`)
+      examples.splice(-1, 1, { ...previous, cleanUp: `${previous.cleanUp}${cleanUp}\n` })
       continue
     }
+
     if (language === 'diff' && code.startsWith(' // leases.mjs\n')) {
       const setUp = examples.findLast(isSetUp) ?? setUpFor(from)
-      examples.push({ ...setUp, from, code: patched(setUp.code, code, from) })
+      examples.push({ ...setUp, from, code: applyDiff(setUp.code, code, from) })
       continue
     }
-    if (language === 'diff' && last !== undefined) {
-      const isServer = last.isServer || marks === ' server'
-      examples.push({ ...last, name: `${last.name}-changed`, code: patched(last.code, code, from), isServer })
+
+    if (language === 'diff' && previous !== undefined) {
+      const isServer = previous.isServer || marks === ' server'
+      examples.push({
+        ...previous,
+        name: `${previous.name}-changed`,
+        code: applyDiff(previous.code, code, from),
+        isServer,
+      })
       continue
     }
+
     if (marks === ' excerpt') {
       checkExcerpt(code, from)
       continue
     }
+
     if (!/^( server| until-signal| continued)*$/.test(marks)) throw new Error(`${from}: unknown mark "${marks}"`)
-    const before = marks.includes('continued') ? examples.pop() : undefined
-    const given = /^\/\/ ([\w-]+)\.m?[jt]s\b/.exec(code)?.[1]
-    const isFree = given !== undefined && !examples.some(({ name }) => name === given)
+    const continued = marks.includes('continued') ? examples.pop() : undefined
+    const givenName = /^\/\/ ([\w-]+)\.m?[jt]s\b/.exec(code)?.[1]
+    const isNameAvailable = givenName !== undefined && !examples.some(({ name }) => name === givenName)
     examples.push({
       from,
-      name: before?.name ?? (isFree ? given : `${slugOf(from)}-${examples.length + 1}`),
+      name: continued?.name ?? (isNameAvailable ? givenName : `${slugify(from)}-${examples.length + 1}`),
       language,
-      code: (before?.code ?? '') + code,
-      cleanUp: before?.cleanUp ?? '',
+      code: (continued?.code ?? '') + code,
+      cleanUp: continued?.cleanUp ?? '',
       isServer: marks.includes('server'),
-      untilSignal: before?.untilSignal === true || marks.includes('until-signal'),
+      untilSignal: continued?.untilSignal === true || marks.includes('until-signal'),
     })
   }
   return examples
@@ -126,16 +136,20 @@ const files = execFileSync('git', ['ls-files', '--cached', '--others', '--exclud
   .filter((path) => path !== '' && existsSync(join(root, path)))
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
 
-export const docExamples = files.filter((path) => path.endsWith('.md')).flatMap((path) => examplesIn(read(path), path))
+export const docExamples = files
+  .filter((path) => path.endsWith('.md'))
+  .flatMap((path) => parseExamples(read(path), path))
 
+/** Joins the sql blocks of a page into one script. */
 export const sqlOf = (page: string): string =>
   [...read(page).matchAll(/^```sql\n([\s\S]*?)^```/gm)].map(([, sql]) => sql).join(';\n')
 
+/** The examples in the doc comments of src/. */
 export const ofComments = files
   .filter((path) => /^src\/.*\.ts$/.test(path))
   .flatMap((path) => {
     const comments = [...read(path).matchAll(/^ *\/\*\*[\s\S]*?\*\//gm)].map(([comment]) =>
       comment.replaceAll(/^ *\* ?/gm, ''),
     )
-    return examplesIn(comments.join('\n'), path)
+    return parseExamples(comments.join('\n'), path)
   })

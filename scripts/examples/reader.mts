@@ -13,12 +13,12 @@ interface KafkaConsumer {
 declare global {
   /** An application of Express or Koa. */
   var app: { listen(port: string | number): Server }
-  /** Takes money, and can be asked to do so once: its provider knows the idempotency key. */
+  /** Charges a payment. Its provider charges only once for each idempotency key. */
   var charge: (
     amount: number,
     options?: { idempotencyKey?: string; signal?: AbortSignal },
   ) => Promise<{ id: string; amount: number }>
-  /** Asks the provider what became of an earlier charge. */
+  /** Looks up an earlier charge at the provider. */
   var findCharge: (idempotencyKey: string) => Promise<{ id: string; amount: number } | undefined>
   var findUser: (id: number) => Promise<{ id: number; orgId: number }>
   var saveUser: (id: number, name: string) => Promise<void>

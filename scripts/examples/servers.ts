@@ -10,16 +10,16 @@ import { MysqlServer } from '../../test/servers/mysql.js'
 import { NatsServer } from '../../test/servers/nats.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
-import { out, slugOf, sqlOf } from './found.js'
+import { OUTPUT_FOLDER, slugify, sqlOf } from './found.js'
 
 /** The reader's own table, which examples can use without creating it. */
-const PRICES = 'create table if not exists prices (id int, price int, checked_at timestamp null)'
+const CREATE_PRICES_TABLE = 'create table if not exists prices (id int, price int, checked_at timestamp null)'
 
 export interface Servers {
   /** The client certificate for etcd, which an example finds in its folder. */
   readonly files: readonly string[]
   /** Creates a Postgres database with the tables of a page, and returns the addresses of all servers. */
-  environmentOf(page: string, database?: string): Promise<NodeJS.ProcessEnv>
+  createEnvironment(page: string, database?: string): Promise<NodeJS.ProcessEnv>
   stop(): Promise<void>
 }
 
@@ -38,9 +38,11 @@ export async function startServers(): Promise<Servers> {
     ...[1, 2, 3].map(() => RedisServer.start()),
   ])
   const [postgres, mysql, mongodb, etcd, secureEtcd, nats, kubernetes, redis, ...quorum] = servers
+
   const pool = mysql.pool()
-  await pool.query(PRICES)
+  await pool.query(CREATE_PRICES_TABLE)
   await pool.end()
+
   const env = {
     MYSQL_URL: `mysql://root@127.0.0.1:${mysql.port}/test`,
     MONGODB_URL: mongodb.url,
@@ -49,11 +51,11 @@ export async function startServers(): Promise<Servers> {
     ETCD_ENDPOINTS: etcd.url,
     ETCD_TLS_ENDPOINTS: secureEtcd.url,
     NATS_URL: nats.url,
-    ...(await writeAccount(kubernetes)),
+    ...(await writeServiceAccount(kubernetes)),
   }
   return {
     files: ['ca.pem', 'client.pem', 'client.key'].map((name) => authority.file(name)),
-    environmentOf: async (page, database) => ({ ...env, ...(await createDatabase(postgres, page, database)) }),
+    createEnvironment: async (page, database) => ({ ...env, ...(await createDatabase(postgres, page, database)) }),
     async stop() {
       await Promise.all(servers.map((server) => server.stop()))
       authority.remove()
@@ -61,17 +63,17 @@ export async function startServers(): Promise<Servers> {
   }
 }
 
-/** Creates a database with the tables of a page. Returns the environment variables that lead to it. */
+/** Creates a database with the tables of a page. Returns the environment variables that point to it. */
 export async function createDatabase(
   postgres: PostgresServer,
   page: string,
-  name = slugOf(page),
+  name = slugify(page),
 ): Promise<NodeJS.ProcessEnv> {
   await postgres.sql(`create database "${name}"`)
   const url = `postgres://postgres@127.0.0.1:${postgres.port}/${name}`
   const client = new pg.Client(url)
   await client.connect()
-  await client.query(`${sqlOf(page)};${PRICES}`).finally(() => client.end())
+  await client.query(`${sqlOf(page)};${CREATE_PRICES_TABLE}`).finally(() => client.end())
   return {
     PGHOST: '127.0.0.1',
     PGPORT: String(postgres.port),
@@ -82,20 +84,22 @@ export async function createDatabase(
   }
 }
 
-/** Writes a service account and a kubeconfig. Returns the environment variables that lead to them. */
-async function writeAccount(server: KubernetesServer): Promise<NodeJS.ProcessEnv> {
+/** Writes a service account and a kubeconfig. Returns the environment variables that point to them. */
+async function writeServiceAccount(server: KubernetesServer): Promise<NodeJS.ProcessEnv> {
   const { token } = await server.namespace('jobs')
   const kubeconfig = JSON.stringify({
-    clusters: [{ name: 'test', cluster: { server: server.url, 'certificate-authority': join(out, 'ca.crt') } }],
+    clusters: [
+      { name: 'test', cluster: { server: server.url, 'certificate-authority': join(OUTPUT_FOLDER, 'ca.crt') } },
+    ],
     users: [{ name: 'test', user: { token } }],
     contexts: [{ name: 'test', context: { cluster: 'test', user: 'test' } }],
     'current-context': 'test',
   })
   const files = { kubeconfig, token, namespace: 'jobs', 'ca.crt': server.ca }
-  for (const [name, text] of Object.entries(files)) writeFileSync(join(out, name), text)
+  for (const [name, text] of Object.entries(files)) writeFileSync(join(OUTPUT_FOLDER, name), text)
   return {
-    KUBECONFIG: join(out, 'kubeconfig'),
-    SERVICE_ACCOUNT_DIR: out,
+    KUBECONFIG: join(OUTPUT_FOLDER, 'kubeconfig'),
+    SERVICE_ACCOUNT_DIR: OUTPUT_FOLDER,
     KUBERNETES_SERVICE_HOST: '127.0.0.1',
     KUBERNETES_SERVICE_PORT: String(server.port),
   }

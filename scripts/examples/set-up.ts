@@ -1,18 +1,18 @@
 // Gives each page the modules that docs/getting-started.md prints: `leases.mjs`, `redis.mjs` and `shutdown.mjs`.
 import { docExamples, SET_UP_PAGE, setUpFor } from './found.js'
 
-/** Returns every form of `file` that `page` prints. */
-const printed = (file: string, page = SET_UP_PAGE): string[] =>
+/** Returns the code of every variant of `file` that `page` shows. */
+const findModuleVariants = (file: string, page = SET_UP_PAGE): string[] =>
   docExamples.filter(({ from, code }) => from === page && code.startsWith(`// ${file}\n`)).map(({ code }) => code)
 
-const [redis = ''] = printed('redis.mjs')
-const [shutdown = ''] = printed('shutdown.mjs')
+const [redis = ''] = findModuleVariants('redis.mjs')
+const [shutdown = ''] = findModuleVariants('shutdown.mjs')
 
-/** The forms of `leases.mjs` that a reader can take in place of the one for Postgres. */
+/** The variants of `leases.mjs` that a reader can use instead of the one for Postgres. */
 const OTHER_SET_UPS = {
-  redis: printed('leases.mjs').find((code) => code.includes('redisStore(')),
-  mysql: printed('leases.mjs', 'docs/stores/mysql.md').at(0),
-  mongodb: printed('leases.mjs', 'docs/stores/mongodb.md').at(0),
+  redis: findModuleVariants('leases.mjs').find((code) => code.includes('redisStore(')),
+  mysql: findModuleVariants('leases.mjs', 'docs/stores/mysql.md').at(0),
+  mongodb: findModuleVariants('leases.mjs', 'docs/stores/mongodb.md').at(0),
 }
 
 export const DATABASES = ['postgres', 'redis', 'mysql', 'mongodb'] as const
@@ -20,11 +20,13 @@ export type Database = (typeof DATABASES)[number]
 
 /** Returns the code of every module that the examples of `page` can import, by its name without the extension. */
 export function modulesOf(page: string, database: Database = 'postgres'): Record<string, string> {
-  const own = Object.fromEntries(docExamples.filter(({ from }) => from === page).map(({ name, code }) => [name, code]))
-  const leases = database === 'postgres' ? (own.leases ?? setUpFor(page).code) : OTHER_SET_UPS[database]
+  const pageModules = Object.fromEntries(
+    docExamples.filter(({ from }) => from === page).map(({ name, code }) => [name, code]),
+  )
+  const leases = database === 'postgres' ? (pageModules.leases ?? setUpFor(page).code) : OTHER_SET_UPS[database]
   if (leases === undefined) throw new Error(`no page prints a leases.mjs for ${database}`)
-  return { redis, shutdown, ...own, leases }
+  return { redis, shutdown, ...pageModules, leases }
 }
 
-/** The set-ups of the other databases have no Redis, and so export no `cache`. */
+/** The `leases.mjs` of the other databases does not use Redis, and so exports no `cache`. */
 export const hasCache = (database: Database): boolean => database === 'postgres' || database === 'redis'

@@ -1,15 +1,16 @@
-// Compiles getting started as a reader pastes it into strict TypeScript: each block as an .mts file, with each set-up.
+// Checks that a reader can paste docs/getting-started.md into a strict TypeScript project. It compiles each block as an
+// .mts file, once with each database's `leases.mjs`.
 import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileFolder } from './compiler.js'
-import { out, root, SET_UP_PAGE } from './found.js'
+import { OUTPUT_FOLDER, root, SET_UP_PAGE } from './found.js'
 import { DATABASES, hasCache, modulesOf } from './set-up.js'
 
 /** `tsc --init` turns these on, besides `strict`. */
 const STRICTER = { exactOptionalPropertyTypes: true, noUncheckedIndexedAccess: true, verbatimModuleSyntax: true }
 
 export function checkStrictTypes(): void {
-  const folder = join(out, 'strict')
+  const folder = join(OUTPUT_FOLDER, 'strict')
   for (const database of DATABASES) {
     mkdirSync(join(folder, database), { recursive: true })
     for (const [name, code] of Object.entries(modulesOf(SET_UP_PAGE, database))) {
@@ -17,6 +18,7 @@ export function checkStrictTypes(): void {
       writeFileSync(join(folder, database, `${name}.mts`), code)
     }
   }
+
   copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
   compileFolder(folder, ['**/*.mts'], { ...STRICTER, noEmit: true })
   console.log(`${SET_UP_PAGE} compiles as strict TypeScript`)

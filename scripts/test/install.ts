@@ -1,4 +1,5 @@
-// Installs the programs that the tests lack, where this user can, and says how to get the others.
+// Installs the servers and tools that the tests need, as far as this user's privileges allow, and explains how to get
+// the rest.
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -19,7 +20,7 @@ const MICROMAMBA = 'https://mamba.readthedocs.io/en/latest/installation/micromam
 
 const CACHE = dirname(CONDA_FOLDER)
 
-/** The programs that choose a server's version on the PATH. The other tools of Postgres are found beside `postgres`. */
+/** Putting these first on the PATH selects a server's version. The other Postgres tools are found beside `postgres`. */
 export const POSTGRES_PROGRAMS: readonly ProgramName[] = ['postgres', 'psql']
 export const REDIS_PROGRAMS: readonly ProgramName[] = ['redis-server', 'redis-sentinel', 'redis-cli']
 
@@ -41,23 +42,27 @@ export async function installPrograms(
   wanted = Object.keys(PROGRAMS) as readonly ProgramName[],
 ): Promise<void> {
   const fromApt = missingPackages(wanted, 'apt')
-  if (process.getuid?.() === 0 && runs('apt-get') && fromApt.length > 0) {
+  if (process.getuid?.() === 0 && isRunnable('apt-get') && fromApt.length > 0) {
     const env = { DEBIAN_FRONTEND: 'noninteractive' }
     job.print(`installing with apt: ${fromApt.join(' ')}\n`)
     await job.run(['apt-get', 'update', '-qq'], { env })
-    await install(fromApt, (names) =>
+    await installWithFallback(fromApt, (names) =>
       job.run(['apt-get', 'install', '-y', '-qq', '--no-install-recommends', ...names], { env }),
     )
   }
+
   const fromConda = missingPackages(wanted, 'conda')
-  if (runs('micromamba') && fromConda.length > 0) {
+  if (isRunnable('micromamba') && fromConda.length > 0) {
     job.print(`installing from conda-forge into ${CONDA_FOLDER}: ${fromConda.join(' ')}\n`)
-    await install(fromConda, (names) => job.run(micromamba(CONDA_FOLDER, names)))
+    await installWithFallback(fromConda, (names) => job.run(micromambaCommand(CONDA_FOLDER, names)))
   }
+
+  // A program that is pinned to a major version is installed into a separate folder.
   for (const { conda, major } of missingPrograms(wanted).map((name) => PROGRAMS[name])) {
     if (conda !== undefined && major !== undefined) await installVersion(job, conda, major)
   }
-  job.print(`versions: ${versionsOf(wanted)}\n`)
+
+  job.print(`versions: ${describeVersions(wanted)}\n`)
   const missing = missingPrograms(wanted)
   job.print(missing.length === 0 ? 'all programs are there\n' : `still missing: ${missing.join(', ')}\n`)
 }
@@ -74,8 +79,8 @@ export async function installCiVersions(job: Job): Promise<void> {
 }
 
 /**
- * Installs one version of a package of conda-forge together with `extras`, unless it is there. Returns the folder of its
- * programs.
+ * Installs one version of a conda-forge package together with `extras`, unless it is already installed. Returns the
+ * folder of its programs.
  */
 export async function installVersion(
   job: Job,
@@ -84,11 +89,12 @@ export async function installVersion(
   extras: readonly string[] = [],
 ): Promise<string> {
   const folder = versionFolder(name, version)
-  const complete = join(folder, ['complete', ...extras].join('-'))
-  if (!existsSync(complete)) {
+  const completionMarker = join(folder, ['complete', ...extras].join('-'))
+  if (!existsSync(completionMarker)) {
     job.print(`installing from conda-forge into ${folder}: ${name} ${version}\n`)
-    if (!runs('micromamba')) job.print(`this needs micromamba on the PATH (${MICROMAMBA})\n`)
-    else if (await job.run(micromamba(folder, [`${name}=${version}`, ...extras]))) writeFileSync(complete, '')
+    if (!isRunnable('micromamba')) job.print(`this needs micromamba on the PATH (${MICROMAMBA})\n`)
+    else if (await job.run(micromambaCommand(folder, [`${name}=${version}`, ...extras])))
+      writeFileSync(completionMarker, '')
   }
   return join(folder, 'bin')
 }
@@ -109,8 +115,8 @@ export function linkPrograms(folder: string, paths: Paths): void {
   for (const [name, path] of Object.entries(paths)) symlinkSync(path, join(folder, name))
 }
 
-/** Names the versions that the tests of this run get. */
-function versionsOf(wanted: readonly ProgramName[]): string {
+/** Lists the versions of Node and of the servers that this run will use. */
+function describeVersions(wanted: readonly ProgramName[]): string {
   const versions = SERVERS.filter((name) => wanted.includes(name)).flatMap((name) => {
     const path = findProgram(name)
     return path === undefined ? [] : `${name} ${readProgramVersion(path)}`
@@ -119,28 +125,28 @@ function versionsOf(wanted: readonly ProgramName[]): string {
 }
 
 /** The command that installs packages of conda-forge into a folder. */
-function micromamba(folder: string, packages: readonly string[]): string[] {
+function micromambaCommand(folder: string, packages: readonly string[]): string[] {
   const action = existsSync(join(folder, 'conda-meta')) ? 'install' : 'create'
   const folders = ['-p', folder, '-r', join(CACHE, 'micromamba')]
   return ['micromamba', action, '-y', '-q', ...folders, '--override-channels', '-c', 'conda-forge', ...packages]
 }
 
-/** Returns the command that brings a requirement to this machine, or else what it takes. */
+/** Returns the command that installs a missing requirement, or other advice if there is no such command. */
 export function howToGet(name: Requirement): string {
   if (name === 'root') return 'run the tests as root'
   if (!isProgram(name) || !isForThisSystem(name)) return 'run the tests on Linux'
   if (isHidden(name)) return 'unset HOLDFAST_TEST_WITHOUT'
   const { apt, brew, conda } = PROGRAMS[name]
-  const ways = [
+  const commands = [
     process.platform === 'darwin' ? brew && `brew install ${brew}` : apt && `sudo apt-get install ${apt}`,
-    conda && `npm test -- programs${runs('micromamba') ? '' : `, with micromamba on the PATH (${MICROMAMBA})`}`,
+    conda && `npm test -- programs${isRunnable('micromamba') ? '' : `, with micromamba on the PATH (${MICROMAMBA})`}`,
   ]
-  return ways.filter(Boolean).join(', or: ') || `put ${name} on the PATH`
+  return commands.filter(Boolean).join(', or: ') || `put ${name} on the PATH`
 }
 
-async function install(names: string[], run: (names: string[]) => Promise<boolean>): Promise<void> {
+async function installWithFallback(names: string[], run: (names: string[]) => Promise<boolean>): Promise<void> {
   if ((await run(names)) || names.length === 1) return
-  // One package that this system lacks makes the whole command fail.
+  // One unavailable package makes the whole command fail, so try each package separately.
   for (const name of names) await run([name])
 }
 
@@ -149,10 +155,10 @@ function missingPrograms(wanted: readonly ProgramName[]): ProgramName[] {
 }
 
 function missingPackages(wanted: readonly ProgramName[], source: 'apt' | 'conda'): string[] {
-  const ofAnyVersion = missingPrograms(wanted).filter((name) => PROGRAMS[name].major === undefined)
-  return [...new Set(ofAnyVersion.flatMap((name) => PROGRAMS[name][source] ?? []))]
+  const unpinned = missingPrograms(wanted).filter((name) => PROGRAMS[name].major === undefined)
+  return [...new Set(unpinned.flatMap((name) => PROGRAMS[name][source] ?? []))]
 }
 
 const isForThisSystem = (name: ProgramName) => process.platform === 'linux' || !PROGRAMS[name].linuxOnly
 const isHidden = (name: ProgramName) => process.env.HOLDFAST_TEST_WITHOUT?.split(',').includes(name)
-const runs = (command: string) => spawnSync(command, ['--version']).status === 0
+const isRunnable = (command: string) => spawnSync(command, ['--version']).status === 0

@@ -13,12 +13,12 @@ interface CommandOptions {
 
 export class Job {
   readonly summary: Summary = { passed: 0, failed: [], errors: [], unmet: [], seconds: {} }
-  /** All that the step has printed. */
+  /** Everything that the step has printed. */
   output = ''
   readonly name: string
   readonly #isShown: boolean
 
-  /** Of the steps that run together, one is shown while it runs. */
+  /** With `isShown`, output is printed immediately. Only one of the steps that run concurrently has it. */
   constructor(name: string, isShown: boolean) {
     this.name = name
     this.#isShown = isShown
@@ -43,22 +43,24 @@ export class Job {
 
   /** Runs a command, and counts it as one test. */
   async check(command: readonly string[], options?: CommandOptions): Promise<void> {
-    const start = this.output.length
+    const outputStart = this.output.length
     const hasPassed = await this.run(command, options)
-    const missing = parseMissingRequirement(this.output.slice(start))
+    const missing = parseMissingRequirement(this.output.slice(outputStart))
     if (hasPassed) this.summary.passed++
     else if (missing !== undefined) this.summary.unmet.push({ file: `the step ${this.name}`, missing })
     else this.summary.failed.push(`the step ${this.name}`)
   }
 
-  /** Runs the test runner with these options, and takes over its counts. */
+  /** Runs the test runner with these options, and copies its counts into `summary`. */
   async test(options: readonly string[], env?: NodeJS.ProcessEnv): Promise<void> {
-    const path = join(ROOT, `.cache/summary-${this.name}.json`)
+    const summaryPath = join(ROOT, `.cache/summary-${this.name}.json`)
     mkdirSync(join(ROOT, '.cache'), { recursive: true })
-    rmSync(path, { force: true })
+    rmSync(summaryPath, { force: true })
+
     const command = ['npx', 'vitest', 'run', ...options, '--reporter=default', '--reporter=./test/runner/summary.ts']
-    const hasPassed = await this.run(command, { env: { ...env, HOLDFAST_TEST_SUMMARY: path } })
-    if (existsSync(path)) Object.assign(this.summary, JSON.parse(readFileSync(path, 'utf8')))
+    const hasPassed = await this.run(command, { env: { ...env, HOLDFAST_TEST_SUMMARY: summaryPath } })
+    if (existsSync(summaryPath)) Object.assign(this.summary, JSON.parse(readFileSync(summaryPath, 'utf8')))
+
     // An unhandled error or a crash fails the run without failing a test.
     const { failed, unmet } = this.summary
     const isExplained = failed.length > 0 || (Boolean(process.env.CI) && unmet.length > 0)

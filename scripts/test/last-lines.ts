@@ -5,9 +5,9 @@ import { howToGet } from './install.js'
 const ERRORS_MAX = 8
 const ERROR_LENGTH_MAX = 800
 
-interface Ending {
+interface LastLinesOptions {
   readonly stepSeconds?: ReadonlyMap<string, number>
-  /** Says what the run has left out. */
+  /** Tells the user which tests this run left out. */
   readonly advice?: string | undefined
 }
 
@@ -15,7 +15,7 @@ interface Ending {
 export function lastLines(
   summary: Summary,
   isCi: boolean,
-  { stepSeconds, advice }: Ending = {},
+  { stepSeconds, advice }: LastLinesOptions = {},
 ): { text: string; ok: boolean } {
   const { passed, failed, errors, unmet, seconds } = summary
   const lines: string[] = []
@@ -30,6 +30,7 @@ export function lastLines(
     lines.push(...distinct.map((file) => `  ${file}`))
     lines.push(`  to run them: ${howToGet(name)}`)
   }
+
   // CI services often keep only the end of a long log.
   for (const error of errors.slice(0, ERRORS_MAX)) lines.push('', error.slice(0, ERROR_LENGTH_MAX).trimEnd())
   if (failed.length > 0) lines.push('', 'Failed:', ...[...new Set(failed)].map((file) => `  ${file}`))

@@ -7,15 +7,16 @@ import { ROOT } from '../../test/runner/projects.js'
 import type { Summary } from '../../test/runner/summary.js'
 import { Job } from './job.js'
 import { lastLines } from './last-lines.js'
-import { LEFT_OUT, listing, type Plan, planOf, USAGE, UsageError } from './plan.js'
+import { formatListing, LEFT_OUT, type Plan, planOf, USAGE, UsageError } from './plan.js'
 import { STAGES, type Step } from './steps.js'
 
+/** `--record` stores only the durations of test files that take at least this long. */
 const LONG_FILE_SECONDS = 15
 const EXIT_USAGE = 64
 
 const args = process.argv.slice(2)
 if (args.includes('--list') || args.includes('--help')) {
-  console.log(listing())
+  console.log(formatListing())
   process.exit(0)
 }
 const plan = readPlan()
@@ -23,13 +24,15 @@ if (args.includes('--soak')) process.env.HOLDFAST_SOAK = '1'
 process.env.NODE_COMPILE_CACHE ??= COMPILE_CACHE
 
 const total: Summary = { passed: 0, failed: [], errors: [], unmet: [], seconds: {} }
-const unsuccessful = new Set<string>()
+const failedOrSkippedSteps = new Set<string>()
 const stepSeconds = new Map<string, number>()
 for (const stage of STAGES) {
   const lanes = stage.map((lane) => lane.filter(({ name }) => plan.has(name))).filter((lane) => lane.length > 0)
   const outputs = await Promise.all(lanes.map((lane, index) => runLane(lane, index === 0)))
+  // The first lane has already printed its output while it ran.
   for (const output of outputs.slice(1)) process.stdout.write(output)
 }
+
 stepSeconds.set('in all', process.uptime())
 if (args.includes('--record')) recordSeconds()
 const advice = args.length === 0 ? LEFT_OUT : undefined
@@ -49,7 +52,7 @@ function readPlan(): Plan {
   }
 }
 
-/** Returns all that the steps have printed. */
+/** Runs the steps in order, and returns their combined output. */
 async function runLane(steps: readonly Step[], isShown: boolean): Promise<string> {
   let output = ''
   for (const step of steps) if (canRun(step)) output += (await runStep(step, isShown)).output
@@ -57,33 +60,34 @@ async function runLane(steps: readonly Step[], isShown: boolean): Promise<string
 }
 
 function canRun({ name, needs = [] }: Step): boolean {
-  const failed = needs.find((need) => unsuccessful.has(need))
+  const failed = needs.find((need) => failedOrSkippedSteps.has(need))
   if (failed === undefined) return true
   console.log(`\n== ${name} cannot run without ${failed}`)
-  unsuccessful.add(name)
+  failedOrSkippedSteps.add(name)
   return false
 }
 
 async function runStep({ name, about, run }: Step, isShown: boolean): Promise<Job> {
   const job = new Job(name, isShown)
-  const startMs = performance.now()
+  const startedAtMs = performance.now()
   job.print(`\n== ${name}: ${about}\n`)
   await run(job, plan.get(name) ?? [])
-  stepSeconds.set(name, (performance.now() - startMs) / 1_000)
+  stepSeconds.set(name, (performance.now() - startedAtMs) / 1_000)
+
   const { passed, failed, errors, unmet, seconds } = job.summary
   total.passed += passed
   total.failed.push(...failed)
   total.errors.push(...errors)
   total.unmet.push(...unmet)
   Object.assign(total.seconds, seconds)
-  if (failed.length > 0) unsuccessful.add(name)
+  if (failed.length > 0) failedOrSkippedSteps.add(name)
   return job
 }
 
 function recordSeconds(): void {
-  const long = Object.entries(total.seconds)
+  const longFiles = Object.entries(total.seconds)
     .filter(([, seconds]) => seconds >= LONG_FILE_SECONDS)
     .sort(([, a], [, b]) => b - a)
     .map(([file, seconds]) => [file, Math.round(seconds)])
-  writeFileSync(join(ROOT, 'test/runner/seconds.json'), `${JSON.stringify(Object.fromEntries(long), null, 2)}\n`)
+  writeFileSync(join(ROOT, 'test/runner/seconds.json'), `${JSON.stringify(Object.fromEntries(longFiles), null, 2)}\n`)
 }

@@ -29,7 +29,7 @@ const PARTS = { ...SOAK_PARTS, versions: { about: `the steps ${VERSION_STEPS.joi
 
 export class UsageError extends Error {}
 
-/** The steps to run, each with its test files. A step without files runs whole. */
+/** The steps to run, each with its test files. A step with an empty list runs all of its tests. */
 export type Plan = Map<string, string[]>
 
 export function planOf(args: readonly string[]): Plan {
@@ -37,16 +37,18 @@ export function planOf(args: readonly string[]): Plan {
   const [group, members] = isSoak ? ['versions', VERSION_STEPS] : ['quick', QUICK]
   const words = args.filter((word) => !FLAGS.includes(word)).flatMap((word) => (word === group ? members : [word]))
   if (isSoak && words.length === 0) throw new UsageError(`--soak needs the name of a part: ${partNames()}`)
-  const named = words.filter((word) => (isSoak ? VERSION_STEPS : STEPS.map(({ name }) => name)).includes(word))
-  const files = words.filter((word) => !named.includes(word)).flatMap(isSoak ? filesOfPart : filesOfWord)
+  const namedSteps = words.filter((word) => (isSoak ? VERSION_STEPS : STEPS.map(({ name }) => name)).includes(word))
+  const files = words.filter((word) => !namedSteps.includes(word)).flatMap(isSoak ? filesOfPart : filesOfWord)
 
   const plan: Plan = new Map()
   for (const { name, size, projects = [] } of STEPS) {
-    const own = [...new Set(files.filter((file) => projects.some((project) => runsIn(project, file))))]
-    const isInSize = words.length === 0 && size !== undefined && sizesOf(args).includes(size)
-    if (isInSize || named.includes(name)) plan.set(name, [])
-    else if (own.length > 0) plan.set(name, own)
+    const stepFiles = [...new Set(files.filter((file) => projects.some((project) => runsIn(project, file))))]
+    const isInSize = words.length === 0 && size !== undefined && selectedSizes(args).includes(size)
+    if (isInSize || namedSteps.includes(name)) plan.set(name, [])
+    else if (stepFiles.length > 0) plan.set(name, stepFiles)
   }
+
+  // The loop also visits the steps that it adds, so indirect dependencies are included.
   for (const name of plan.keys()) {
     for (const need of STEPS.find((step) => step.name === name)?.needs ?? []) plan.set(need, [])
   }
@@ -54,7 +56,7 @@ export function planOf(args: readonly string[]): Plan {
   return plan
 }
 
-function sizesOf(args: readonly string[]): Size[] {
+function selectedSizes(args: readonly string[]): Size[] {
   if (args.includes('--full')) return ['default', 'full']
   return args.includes('--rest') ? ['full'] : ['default']
 }
@@ -78,7 +80,7 @@ function filesOfWord(word: string): string[] {
 }
 
 /** The text of `npm test -- --list`. */
-export function listing(): string {
+export function formatListing(): string {
   const steps = STEPS.map(({ name, size = 'if needed', about }) => `  ${name.padEnd(15)} ${size.padEnd(10)} ${about}`)
   const parts = Object.entries(PARTS).map(([name, { about }]) => `  ${name.padEnd(15)} ${about}`)
   const subjects = `  ${Object.keys(SUBJECTS).join(', ')}`

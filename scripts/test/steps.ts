@@ -36,10 +36,10 @@ const CLIENT_FOLDERS = [
 /** Optimising SQLite takes the compiler minutes. Only the benchmarks need that, and CI does not measure them. */
 const UNOPTIMISED = { CFLAGS: '-O0', CXXFLAGS: '-O0' }
 
-/** Tests that compute gain nothing from more workers than cores. */
+/** CPU-bound tests gain nothing from more workers than cores. */
 const ONE_PER_CORE = `--maxWorkers=${availableParallelism()}`
 
-/** More servers that start at once would make the short leases of the conformance cases expire. */
+/** If more servers started concurrently, the short leases of the conformance cases would expire. */
 const FEW_SERVERS = `--maxWorkers=${availableParallelism() + 2}`
 
 /** The soak's everyday tests add MongoDB. On two cores, a second test file makes its commands take several seconds. */
@@ -49,29 +49,29 @@ const EVERYDAY_WORKERS = process.argv.includes('--soak') ? '--maxWorkers=1' : ON
 const SHARD = process.env.HOLDFAST_SHARD ? [`--shard=${process.env.HOLDFAST_SHARD}`] : []
 
 /**
- * The type checker takes a whole core and has no time limit. With the lowest priority, it runs while the tests beside it
- * wait for their servers, and lets none of their leases expire.
+ * The type checker uses a whole core and has no time limit. At the lowest priority, it runs while concurrent tests wait
+ * for their servers, so it cannot delay them until their leases expire.
  */
-const WHEN_IDLE = ['nice', '-n', '19']
+const LOWEST_PRIORITY = ['nice', '-n', '19']
 
 /** The steps of `npm test -- quick`, which need no server. */
 export const QUICK: readonly string[] = ['lint', 'unit', 'unit-isolated']
 
-const checks = (...command: string[]): Pick<Step, 'run'> => ({ run: (job) => job.check(command) })
+const runsCommand = (...command: string[]): Pick<Step, 'run'> => ({ run: (job) => job.check(command) })
 
-function tests(projects: string[], options: string[] = []): Pick<Step, 'projects' | 'run'> {
+function runsTests(projects: string[], options: string[] = []): Pick<Step, 'projects' | 'run'> {
   const args = [...projects.map((project) => `--project=${project}`), ...options]
   return { projects, run: (job, files) => job.test([...args, ...files]) }
 }
 
-function typesOf(...projects: string[]): Pick<Step, 'run'> {
+function checksTypes(...projects: string[]): Pick<Step, 'run'> {
   return {
     async run(job) {
       for (const project of projects) {
         // The build has other options, so its build info cannot be shared.
         const buildInfo = `.cache/types/${project}.tsbuildinfo`
         const options = ['-p', project, '--noEmit', '--incremental', '--tsBuildInfoFile', buildInfo]
-        await job.check([...WHEN_IDLE, 'npx', 'tsc', ...options])
+        await job.check([...LOWEST_PRIORITY, 'npx', 'tsc', ...options])
       }
     },
   }
@@ -79,25 +79,25 @@ function typesOf(...projects: string[]): Pick<Step, 'run'> {
 
 /**
  * The stages run one after the other. A stage has lanes that run side by side, and a lane has steps that run in order.
- * The first lane is shown while it runs.
+ * The first lane prints its output immediately, and the others print theirs when the stage has finished.
  */
 export const STAGES: readonly (readonly (readonly Step[])[])[] = [
   [
     [
-      { name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') },
+      { name: 'build', about: 'builds the package', ...runsCommand('npm', 'run', '--silent', 'build') },
       {
         name: 'unit',
         about: 'tests that run in one process',
         size: 'default',
         needs: ['build'],
-        ...tests(['unit'], [ONE_PER_CORE]),
+        ...runsTests(['unit'], [ONE_PER_CORE]),
       },
       {
         name: 'unit-isolated',
         about: 'unit tests that need a process of their own, and the rules of the repository',
         size: 'full',
         needs: ['build'],
-        ...tests(['unit-isolated'], [ONE_PER_CORE]),
+        ...runsTests(['unit-isolated'], [ONE_PER_CORE]),
       },
     ],
     [
@@ -118,7 +118,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         name: 'lint',
         about: 'linter and formatter',
         size: 'default',
-        ...checks('npx', 'biome', 'check', '--error-on-warnings', '.'),
+        ...runsCommand('npx', 'biome', 'check', '--error-on-warnings', '.'),
       },
     ],
   ],
@@ -129,7 +129,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'tokens, expiry and exclusion of every store on a real server; skips the other cases on purpose',
         size: 'default',
         needs: ['servers'],
-        // The step has no `projects`, because `essentials` runs these files whole if a word selects them.
+        // The step has no `projects`, because `essentials` runs these files in full if a word selects them.
         run: (job) => job.test(['--project=essentials', FEW_SERVERS, '-t', QUICK_CASES.source, ...CONFORMANCE]),
       },
       {
@@ -137,14 +137,14 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'the fences of Postgres and MySQL on real servers',
         size: 'default',
         needs: ['servers'],
-        ...tests(['sql-fences']),
+        ...runsTests(['sql-fences']),
       },
       {
         name: 'essentials',
         about: 'every store and feature on a real server, and the command',
         size: 'full',
         needs: ['servers', 'build'],
-        ...tests(['essentials', 'essentials-alone'], [FEW_SERVERS]),
+        ...runsTests(['essentials', 'essentials-alone'], [FEW_SERVERS]),
       },
     ],
     [
@@ -152,7 +152,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         name: 'source-types',
         about: 'types of the library and the page',
         size: 'full',
-        ...typesOf('tsconfig.build.json', 'page'),
+        ...checksTypes('tsconfig.build.json', 'page'),
       },
     ],
   ],
@@ -163,7 +163,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'simulations and model checks',
         size: 'full',
         needs: ['build'],
-        ...tests(['simulations'], [ONE_PER_CORE]),
+        ...runsTests(['simulations'], [ONE_PER_CORE]),
       },
     ],
     [
@@ -173,7 +173,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         needs: ['programs'],
         run: installClients,
       },
-      { name: 'spec', about: 'the model of the cache', size: 'full', ...tests(['spec'], [ONE_PER_CORE]) },
+      { name: 'spec', about: 'the model of the cache', size: 'full', ...runsTests(['spec'], [ONE_PER_CORE]) },
     ],
   ],
   [
@@ -183,7 +183,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'the examples in docs and doc comments',
         size: 'full',
         needs: ['programs', 'build', 'clients'],
-        ...checks('npx', 'tsx', 'scripts/examples.ts'),
+        ...runsCommand('npx', 'tsx', 'scripts/examples.ts'),
       },
     ],
     [
@@ -192,7 +192,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'the applications in examples/, installed from the tarball',
         size: 'full',
         needs: ['programs', 'build'],
-        ...checks('npx', 'tsx', 'scripts/applications.ts'),
+        ...runsCommand('npx', 'tsx', 'scripts/applications.ts'),
       },
     ],
     [
@@ -201,7 +201,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'the packages as users get them',
         size: 'full',
         needs: ['programs', 'clients'],
-        ...checks('npx', 'tsx', 'scripts/check-packages.ts'),
+        ...runsCommand('npx', 'tsx', 'scripts/check-packages.ts'),
       },
     ],
   ],
@@ -212,7 +212,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'tests with real servers and processes',
         size: 'full',
         needs: ['programs', 'build', 'clients'],
-        ...tests(['stores', 'stores-mysql', 'processes', 'crowds'], SHARD),
+        ...runsTests(['stores', 'stores-mysql', 'processes', 'crowds'], SHARD),
       },
       // A healthy application has to print nothing, so these tests do not share the machine with other servers.
       {
@@ -220,7 +220,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'deploys, restarts and migrations of one application with all features',
         size: 'full',
         needs: ['programs', 'build'],
-        ...tests(['everyday'], [EVERYDAY_WORKERS]),
+        ...runsTests(['everyday'], [EVERYDAY_WORKERS]),
       },
     ],
     [
@@ -229,14 +229,14 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'types of tests, benchmarks and scripts',
         size: 'full',
         needs: ['build', 'clients'],
-        ...typesOf('tsconfig.check.json', 'test/clients/orms'),
+        ...checksTypes('tsconfig.check.json', 'test/clients/orms'),
       },
       {
         name: 'api',
         about: 'compares the public types with test/api-report.txt',
         size: 'full',
         needs: ['build'],
-        ...checks(...WHEN_IDLE, 'npx', 'tsx', 'scripts/api-report.ts'),
+        ...runsCommand(...LOWEST_PRIORITY, 'npx', 'tsx', 'scripts/api-report.ts'),
       },
     ],
   ],
@@ -255,20 +255,20 @@ export const STEPS: readonly Step[] = STAGES.flat(2)
 async function installClients(job: Job): Promise<void> {
   for (const folder of CLIENT_FOLDERS) {
     const cwd = join(ROOT, folder)
-    if (!isInstalled(cwd) || (folder === 'test/clients' && !loadsAddon(cwd))) {
+    if (!isInstalled(cwd) || (folder === 'test/clients' && !canLoadAddon(cwd))) {
       job.print(`installing the packages of ${folder} with npm ci\n`)
-      await job.check(['npm', ...NPM_CI], { cwd, env: { ...compileForThisNode(), ...(process.env.CI && UNOPTIMISED) } })
+      await job.check(['npm', ...NPM_CI], { cwd, env: { ...addonBuildEnv(), ...(process.env.CI && UNOPTIMISED) } })
     }
     await job.check(['npm', 'run', '--silent', '--if-present', 'generate'], { cwd })
   }
 }
 
 /** Whether better-sqlite3 was compiled for this Node. Each major version needs its own build. */
-const loadsAddon = (cwd: string): boolean =>
+const canLoadAddon = (cwd: string): boolean =>
   spawnSync(process.execPath, ['-e', "require('better-sqlite3')(':memory:')"], { cwd }).status === 0
 
 /** test/clients installs its own Node, which install scripts find first. Addons have to be built for this Node. */
-function compileForThisNode(): NodeJS.ProcessEnv {
+function addonBuildEnv(): NodeJS.ProcessEnv {
   const prefix = dirname(dirname(process.execPath))
   const hasHeaders = existsSync(join(prefix, 'include/node/node.h'))
   return { npm_config_target: process.versions.node, ...(hasHeaders && { npm_config_nodedir: prefix }) }
