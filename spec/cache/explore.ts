@@ -1,22 +1,26 @@
-// A small model checker. It runs every interleaving of some processes and faults. A process can stop between any two of
-// its steps for any time, so every scenario includes frozen processes.
+// A small model checker, which finds races in a design by running every interleaving of some processes and faults.
+// A process can pause between any two of its steps for any length of time, so every scenario includes frozen processes.
 
 /**
  * 'read': a read returned a value older than a write that had returned before it began.
- * 'end': when nothing moves any more, an old value is still served, a write is lost, or processes wait for ever.
+ * 'end': when no process can take another step, a stale value is still served, a write is lost, or processes wait
+ * forever.
  */
 export type Violation = 'read' | 'end'
 
 type Variables = Record<string, unknown>
 
-/** The variables of one process. `required` is the oldest version that its read may return. */
-type Own = Variables & { next: number; done?: true; required?: number }
+/**
+ * The variables of one process. `next` is the index of its next step, and `required` is the oldest version that its
+ * read may return.
+ */
+type ProcessState = Variables & { next: number; done?: true; required?: number }
 
-/** `promised` is the version that all reads have to see from here on. */
-type State = Variables & { processes: Own[]; faultsLeft: number[]; promised: number }
+/** `promised` is the oldest version that a read may return if it begins now. */
+type State = Variables & { processes: ProcessState[]; faultsLeft: number[]; promised: number }
 
 /** One atomic step of a process. It returns false if the process has to wait. */
-type Step = (state: State, own: Own, step: StepControl) => unknown
+type Step = (state: State, local: ProcessState, step: StepControl) => unknown
 
 export interface Model {
   init(): Variables
@@ -28,53 +32,55 @@ export interface Model {
 }
 
 /** The steps that led to a state, last first. */
-type Trace = { readonly line: string; readonly before: Trace } | undefined
+type Trace = { readonly line: string; readonly previous: Trace } | undefined
 
+/** Lets a step report its reads and writes to the checker, and choose the process's next step. */
 class StepControl {
-  readonly said: string[] = []
-  isOldRead = false
+  readonly messages: string[] = []
+  isStaleRead = false
   readonly #state: State
-  readonly #own: Own
+  readonly #local: ProcessState
 
-  constructor(state: State, own: Own) {
+  constructor(state: State, local: ProcessState) {
     this.#state = state
-    this.#own = own
+    this.#local = local
   }
 
   /** Describes the step for the trace. */
-  say(text: string): void {
-    this.said.push(text)
+  log(text: string): void {
+    this.messages.push(text)
   }
 
   beginRead(): void {
-    this.#own.required = this.#state.promised
+    this.#local.required = this.#state.promised
   }
 
   /** With `strong`, later reads must not return anything older than this one. */
   endRead(version: number, strong = false): void {
-    this.say(`returns v${version}`)
-    this.isOldRead = version < (this.#own.required ?? 0)
+    this.log(`returns v${version}`)
+    this.isStaleRead = version < (this.#local.required ?? 0)
     if (strong) this.promise(version)
     this.stop()
   }
 
   endWrite(version: number): void {
-    this.say(`the write of v${version} returns`)
+    this.log(`the write of v${version} returns`)
     this.promise(version)
     this.stop()
   }
 
+  /** Requires all reads that begin later to return this version or a newer one. */
   promise(version: number): void {
     this.#state.promised = Math.max(this.#state.promised, version)
   }
 
   goto(step: number): void {
-    this.#own.next = step
+    this.#local.next = step
   }
 
-  /** Ends the process. Its variables are dropped, so that equal states look equal. */
+  /** Ends the process. Its variables are dropped, so that states which differ only in them are explored once. */
   stop(): void {
-    this.#state.processes[this.#state.processes.indexOf(this.#own)] = { next: -1, done: true }
+    this.#state.processes[this.#state.processes.indexOf(this.#local)] = { next: -1, done: true }
   }
 }
 
@@ -83,47 +89,53 @@ export function explore(model: Model, expected: readonly Violation[]): Map<Viola
   const { processes, faults = [] } = model
   const found = new Map<Violation, string>()
   const seen = new Set<string>()
-  const open: [string, Trace][] = []
+  const unexplored: [string, Trace][] = []
+  // States are stored as JSON, which serves both as the key in `seen` and as a way to make deep copies.
   const visit = (state: State, trace: Trace) => {
     const text = JSON.stringify(state)
-    if (!seen.has(text)) open.push([text, trace])
+    if (!seen.has(text)) unexplored.push([text, trace])
     seen.add(text)
   }
   const faultsLeft = faults.map(({ times }) => times)
   visit({ ...model.init(), processes: processes.map(() => ({ next: 0 })), faultsLeft, promised: 1 }, undefined)
 
-  for (let next = open.pop(); next !== undefined; next = open.pop()) {
-    const [text, before] = next
+  for (let next = unexplored.pop(); next !== undefined; next = unexplored.pop()) {
+    const [text, previous] = next
     const current: State = JSON.parse(text)
     let canMove = false
+
     for (const [i, { name, steps, canCrash }] of processes.entries()) {
-      const run = steps[(current.processes[i] as Own).next]
+      const run = steps[(current.processes[i] as ProcessState).next]
       if (run === undefined) continue
       const state: State = JSON.parse(text)
-      const own = state.processes[i] as Own
-      const hasBegun = own.next++ > 0
-      const step = new StepControl(state, own)
-      if (run(state, own, step) === false) continue
+      const local = state.processes[i] as ProcessState
+      const hasBegun = local.next++ > 0
+      const step = new StepControl(state, local)
+      if (run(state, local, step) === false) continue
       canMove = true
-      const trace = { line: `${name}: ${step.said.join(', ')}`, before }
-      if (step.isOldRead) found.set('read', linesOf(trace))
+      const trace = { line: `${name}: ${step.messages.join(', ')}`, previous }
+      if (step.isStaleRead) found.set('read', formatTrace(trace))
       visit(state, trace)
+
       if (!canCrash || !hasBegun) continue
       const crashed = { ...current, processes: current.processes.with(i, { next: -1, done: true }) }
-      visit(crashed, { line: `${name} crashes`, before })
+      visit(crashed, { line: `${name} crashes`, previous })
     }
+
     for (const [i, { name, act }] of faults.entries()) {
       const left = current.faultsLeft[i] as number
       if (left === 0) continue
       const state: State = JSON.parse(text)
       state.faultsLeft[i] = left - 1
-      if (act(state) !== false) visit(state, { line: name, before })
+      if (act(state) !== false) visit(state, { line: name, previous })
     }
+
     const problem = canMove ? null : model.checkEnd?.(current)
-    if (problem) found.set('end', linesOf({ line: problem, before }))
+    if (problem) found.set('end', formatTrace({ line: problem, previous }))
     if (expected.length > 0 && expected.every((kind) => found.has(kind))) break
   }
   return found
 }
 
-const linesOf = (trace: Trace): string => (trace === undefined ? '' : `${linesOf(trace.before)}${trace.line}\n`)
+const formatTrace = (trace: Trace): string =>
+  trace === undefined ? '' : `${formatTrace(trace.previous)}${trace.line}\n`

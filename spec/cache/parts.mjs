@@ -1,25 +1,32 @@
-// The processes, faults and checks that several models share. A step gets the shared state, the variables of its own
-// process, and the controls of explore.ts. A `variant` turns a rule off for a control.
+// The processes, faults and checks that several models share. A step gets the shared state, the local variables of its
+// process, and the `StepControl` of explore.ts. A `variant` selects a variation of a model, usually to turn a rule off
+// for a control. Values are represented by their version numbers, and each commit increments `state.db`.
 
+/** A scenario in which no interleaving may violate a guarantee. */
 export const holds = (title, model) => ({ title, model, violations: [] })
+/** A scenario in which the checker must find exactly these kinds of violation. */
 export const fails = (title, violations, model) => ({ title, model, violations })
+/** Marks a scenario that runs only in a soak. */
 export const slow = (scenario) => ({ ...scenario, slow: true })
 
 /** Repeats steps. */
-export const times = (count, steps) => Array.from({ length: count }, () => steps).flat()
+export const repeatSteps = (count, steps) => Array.from({ length: count }, () => steps).flat()
 
-export const unfinished = (state) => state.processes.some(({ done }) => !done)
+export const hasUnfinishedProcess = (state) => state.processes.some(({ done }) => !done)
 
-/** The usual check at the end. */
-export const oldEntry = (state) =>
+/** The usual `checkEnd`: describes the cached entry if it differs from the database. */
+export const checkStaleEntry = (state) =>
   state.entry && state.entry.version !== state.db
     ? `cache serves v${state.entry.version}, database has v${state.db}`
     : null
 
-/** `db` is the version in the database. Redis has `entry`, and `pending` with the ticket and the write markers. */
-export const initial =
-  (variant = {}) =>
-  () => ({ db: 1, entry: null, pending: null, lastToken: 0, ...variant })
+/**
+ * `db` is the version in the database. Redis has `entry`, the cached value, and `pending`, with the ticket that allows
+ * one load to store its value and the markers of writes in progress.
+ */
+export const initialState =
+  (overrides = {}) =>
+  () => ({ db: 1, entry: null, pending: null, lastToken: 0, ...overrides })
 
 export const evictValue = {
   name: 'Redis evicts the value',
@@ -43,42 +50,42 @@ export const evictState = {
 export const reader = (name, variant = {}) => ({
   name,
   steps: [
-    (state, _own, step) => {
+    (state, _local, step) => {
       step.beginRead()
       const hit = variant.usable && !variant.usable(state) ? null : state.entry
-      step.say(hit ? 'GET: hit' : 'GET: miss')
+      step.log(hit ? 'GET: hit' : 'GET: miss')
       if (hit) step.endRead(hit.version, variant.strong)
     },
-    (state, own, step) => {
-      // One script reads the entry again and gives the ticket.
+    (state, local, step) => {
+      // One script reads the entry again and issues the ticket.
       if (state.entry && !(variant.usable && !variant.usable(state))) {
-        step.say('hit')
+        step.log('hit')
         return step.endRead(state.entry.version, variant.strong)
       }
       if (state.pending?.ticket || state.pending?.markers?.length)
-        step.say('others load or write: loads for itself, uncached')
+        step.log('others load or write: loads for itself, uncached')
       else {
-        own.token = ++state.lastToken
-        state.pending = { ...state.pending, ticket: own.token }
+        local.token = ++state.lastToken
+        state.pending = { ...state.pending, ticket: local.token }
         delete state.pending.gone
-        step.say(`may load #${own.token}`)
+        step.log(`may load #${local.token}`)
       }
     },
-    (state, own, step) => {
-      own.loaded = state.db
-      step.say(`database: v${own.loaded}`)
+    (state, local, step) => {
+      local.loaded = state.db
+      step.log(`database: v${local.loaded}`)
     },
-    (state, own, step) => {
+    (state, local, step) => {
       const accepted =
-        variant.naive || (own.token && state.pending?.ticket === own.token && !state.pending.markers?.length)
+        variant.naive || (local.token && state.pending?.ticket === local.token && !state.pending.markers?.length)
       if (accepted) {
-        state.entry = { version: own.loaded }
+        state.entry = { version: local.loaded }
         state.pending = null
       }
-      step.say(accepted ? `stores v${own.loaded}` : 'not stored')
-      if (!variant.strong) step.endRead(own.loaded)
+      step.log(accepted ? `stores v${local.loaded}` : 'not stored')
+      if (!variant.strong) step.endRead(local.loaded)
     },
-    (_state, own, step) => step.endRead(own.loaded, variant.strong),
+    (_state, local, step) => step.endRead(local.loaded, variant.strong),
   ],
 })
 
@@ -87,19 +94,19 @@ export const writer = (name, variant = {}) => ({
   name,
   canCrash: variant.canCrash,
   steps: [
-    (state, own, step) => {
-      own.written = ++state.db
-      step.say(`commits v${own.written}`)
+    (state, local, step) => {
+      local.written = ++state.db
+      step.log(`commits v${local.written}`)
     },
-    (state, _own, step) => {
+    (state, _local, step) => {
       if (variant.flagOnly) state.pending = { gone: true }
       else {
         state.entry = null
         state.pending = null
       }
-      step.say('invalidate')
+      step.log('invalidate')
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
@@ -107,83 +114,83 @@ export const writer = (name, variant = {}) => ({
 export const refresher = (variant = {}) => ({
   name: 'REFRESH',
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       if (!state.entry || state.pending) return step.stop()
-      own.token = ++state.lastToken
-      state.pending = { ticket: own.token }
-      step.say(`ttl is over, may load #${own.token}`)
+      local.token = ++state.lastToken
+      state.pending = { ticket: local.token }
+      step.log(`ttl is over, may load #${local.token}`)
     },
-    (state, own, step) => {
-      own.row = { version: state.db, rowVersion: state.rowVersion, epoch: state.epoch }
-      step.say(`database: v${state.db}`)
+    (state, local, step) => {
+      local.row = { version: state.db, rowVersion: state.rowVersion, epoch: state.epoch }
+      step.log(`database: v${state.db}`)
     },
-    (state, own, step) => {
-      const accepted = variant.unchecked || state.pending?.ticket === own.token
+    (state, local, step) => {
+      const accepted = variant.unchecked || state.pending?.ticket === local.token
       if (accepted) {
-        state.entry = own.row
+        state.entry = local.row
         state.pending = null
       }
-      step.say(accepted ? `stores v${own.row.version}` : 'refused')
+      step.log(accepted ? `stores v${local.row.version}` : 'refused')
       step.stop()
     },
   ],
 })
 
-// Callers of one process share a load ("flight").
+// Callers in one process share a load, called a flight. LEADER runs it, and J1 and J2 may join it.
 export const sharedLoad = (variant) => [
   {
     name: 'LEADER',
     steps: [
-      (state, own, step) => {
+      (state, local, step) => {
         step.beginRead()
         if (state.entry) {
-          step.say('hit')
+          step.log('hit')
           return step.endRead(state.entry.version, variant.strong)
         }
         if (state.pending) return step.stop()
-        own.token = ++state.lastToken
-        state.pending = { ticket: own.token }
+        local.token = ++state.lastToken
+        state.pending = { ticket: local.token }
         state.flight = 'open'
-        step.say('may load, flight open')
+        step.log('may load, flight open')
       },
-      (state, own, step) => {
-        own.loaded = state.db
-        step.say(`database: v${own.loaded}`)
+      (state, local, step) => {
+        local.loaded = state.db
+        step.log(`database: v${local.loaded}`)
       },
-      (state, _own, step) => {
+      (state, _local, step) => {
         state.flight = 'closed'
-        step.say('flight closed')
+        step.log('flight closed')
       },
-      (state, own, step) => {
-        const accepted = state.pending?.ticket === own.token
+      (state, local, step) => {
+        const accepted = state.pending?.ticket === local.token
         if (accepted) {
-          state.entry = { version: own.loaded }
+          state.entry = { version: local.loaded }
           state.pending = null
         }
-        state.flight = { version: own.loaded, accepted }
-        step.say(accepted ? 'stores' : 'refused')
-        step.endRead(own.loaded, variant.strong)
+        state.flight = { version: local.loaded, accepted }
+        step.log(accepted ? 'stores' : 'refused')
+        step.endRead(local.loaded, variant.strong)
       },
     ],
   },
   ...['J1', 'J2'].map((name) => ({
     name,
     steps: [
-      (state, _own, step) => {
+      (state, _local, step) => {
         step.beginRead()
-        if (state.flight === 'open') step.say('joins the flight')
+        if (state.flight === 'open') step.log('joins the flight')
         else {
-          step.say('no flight')
+          step.log('no flight')
           step.stop()
         }
       },
-      (state, _own, step) => {
+      (state, _local, step) => {
         if (!state.flight?.version) return false
         if (state.flight.accepted || variant.takeAll) {
-          step.say('takes the result')
+          step.log('takes the result')
           step.endRead(state.flight.version, variant.strong)
         } else {
-          step.say('refused: loads again')
+          step.log('refused: loads again')
           step.endRead(state.db, variant.strong)
         }
       },
@@ -194,7 +201,7 @@ export const sharedLoad = (variant) => [
 /** Compares counters. Each is [series, number]: a counter that Redis has lost starts a new series. */
 export const isSameCount = (a, b) => !!a && !!b && a[0] === b[0] && a[1] === b[1]
 
-/** How long a process trusts an answer of Redis. Time passes only by `tick`. */
+/** How long a process trusts a response from Redis. Time passes only through the `tick` fault. */
 export const TRUST_TICKS = 2
 
 export const tick = (count) => ({
@@ -205,4 +212,5 @@ export const tick = (count) => ({
   },
 })
 
-export const warm = (variant = {}) => initial({ entry: { version: 1 }, ...variant })
+/** The initial state, with version 1 already cached. */
+export const warmState = (overrides = {}) => initialState({ entry: { version: 1 }, ...overrides })

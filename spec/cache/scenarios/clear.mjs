@@ -1,35 +1,37 @@
-// `clear` begins a new epoch, and waits until no process trusts the old one.
-import { fails, holds, oldEntry, slow, TRUST_TICKS, tick, times } from '../parts.mjs'
+// `clear` must invalidate every entry without deleting each one. An entry is valid only in the epoch that it was loaded
+// in, so `clear` begins a new epoch, and waits until no process trusts its copy of the old one.
+import { checkStaleEntry, fails, holds, repeatSteps, slow, TRUST_TICKS, tick } from '../parts.mjs'
 
-const fresh = (state) => state.copy && state.now - state.copy.at < TRUST_TICKS
+const trustsEpoch = (state) => state.copy && state.now - state.copy.sinceTick < TRUST_TICKS
 
-const epochs = (variant = {}) => ({
+// `epoch` is the epoch in Redis. `copy` is the process's copy of it, which the EPOCH steps refresh.
+const clearModel = (variant = {}) => ({
   init: () => ({
     db: 1,
     now: 0,
     epoch: 1,
-    last: 1,
-    copy: { epoch: 1, at: 0 },
+    lastEpoch: 1,
+    copy: { epoch: 1, sinceTick: 0 },
     entry: variant.cold ? null : { version: 1, epoch: 1 },
   }),
   processes: [
     {
       name: 'EPOCH',
-      steps: times(2, [
-        (state, own, step) => {
-          own.at = state.now
-          step.say('asks for the epoch')
+      steps: repeatSteps(2, [
+        (state, local, step) => {
+          local.sinceTick = state.now
+          step.log('asks for the epoch')
         },
-        (state, own, step) => {
-          state.epoch ??= variant.restore ? state.copy.epoch : ++state.last
-          own.epoch = state.epoch
-          step.say(`Redis answers ${own.epoch}`)
+        (state, local, step) => {
+          state.epoch ??= variant.restore ? state.copy.epoch : ++state.lastEpoch
+          local.epoch = state.epoch
+          step.log(`Redis answers ${local.epoch}`)
         },
-        (state, own, step) => {
-          state.copy = { epoch: own.epoch, at: variant.fromReply ? state.now : own.at }
-          delete own.epoch
-          delete own.at
-          step.say(`uses epoch ${state.copy.epoch}`)
+        (state, local, step) => {
+          state.copy = { epoch: local.epoch, sinceTick: variant.fromReply ? state.now : local.sinceTick }
+          delete local.epoch
+          delete local.sinceTick
+          step.log(`uses epoch ${state.copy.epoch}`)
         },
       ]),
     },
@@ -38,28 +40,28 @@ const epochs = (variant = {}) => ({
       : ['R1', 'R2'].map((name) => ({
           name,
           steps: [
-            (state, own, step) => {
-              if (!fresh(state)) return false
+            (state, local, step) => {
+              if (!trustsEpoch(state)) return false
               step.beginRead()
-              own.epoch = state.copy.epoch
-              step.say(`starts with epoch ${own.epoch}`)
+              local.epoch = state.copy.epoch
+              step.log(`starts with epoch ${local.epoch}`)
             },
-            (state, own, step) => {
-              if (state.entry?.epoch === own.epoch) {
-                step.say('hit')
+            (state, local, step) => {
+              if (state.entry?.epoch === local.epoch) {
+                step.log('hit')
                 return step.endRead(state.entry.version)
               }
-              step.say('miss')
+              step.log('miss')
             },
-            (state, own, step) => {
-              own.loaded = state.db
-              step.say(`database: v${own.loaded}`)
+            (state, local, step) => {
+              local.loaded = state.db
+              step.log(`database: v${local.loaded}`)
             },
-            (state, own, step) => {
-              const epoch = variant.stampLate ? state.copy.epoch : own.epoch
-              state.entry = { version: own.loaded, epoch }
-              step.say(`stores v${own.loaded}, epoch ${epoch}`)
-              step.endRead(own.loaded)
+            (state, local, step) => {
+              const epoch = variant.stampLate ? state.copy.epoch : local.epoch
+              state.entry = { version: local.loaded, epoch }
+              step.log(`stores v${local.loaded}, epoch ${epoch}`)
+              step.endRead(local.loaded)
             },
           ],
         }))),
@@ -68,43 +70,43 @@ const epochs = (variant = {}) => ({
           {
             name: 'LEADER',
             steps: [
-              (state, own, step) => {
-                if (!fresh(state)) return false
+              (state, local, step) => {
+                if (!trustsEpoch(state)) return false
                 step.beginRead()
-                own.epoch = state.copy.epoch
+                local.epoch = state.copy.epoch
                 state.flight = 'open'
-                step.say(`may load, epoch ${own.epoch}`)
+                step.log(`may load, epoch ${local.epoch}`)
               },
-              (state, own, step) => {
-                own.loaded = state.db
-                step.say(`database: v${own.loaded}`)
+              (state, local, step) => {
+                local.loaded = state.db
+                step.log(`database: v${local.loaded}`)
               },
-              (state, own, step) => {
-                state.flight = { version: own.loaded, epoch: own.epoch }
-                state.entry = { version: own.loaded, epoch: own.epoch }
-                step.say('stores: accepted, since clear() revokes nothing')
-                step.endRead(own.loaded)
+              (state, local, step) => {
+                state.flight = { version: local.loaded, epoch: local.epoch }
+                state.entry = { version: local.loaded, epoch: local.epoch }
+                step.log('stores: accepted, since clear() revokes nothing')
+                step.endRead(local.loaded)
               },
             ],
           },
           {
             name: 'JOINER',
             steps: [
-              (state, _own, step) => {
+              (state, _local, step) => {
                 if (state.flight !== 'open') return false
                 step.beginRead()
-                step.say('joins the flight')
+                step.log('joins the flight')
               },
-              (state, _own, step) => {
+              (state, _local, step) => {
                 if (!state.flight.version) return false
                 if (variant.sharedLoad === 'checked') {
-                  if (!fresh(state)) return false
+                  if (!trustsEpoch(state)) return false
                   if (state.copy.epoch !== state.flight.epoch) {
-                    step.say('epoch has changed: loads again')
+                    step.log('epoch has changed: loads again')
                     return step.endRead(state.db)
                   }
                 }
-                step.say('takes the result')
+                step.log('takes the result')
                 step.endRead(state.flight.version)
               },
             ],
@@ -114,22 +116,22 @@ const epochs = (variant = {}) => ({
     {
       name: 'CLEAR',
       steps: [
-        (state, own, step) => {
-          own.written = ++state.db
-          own.at = state.now
-          step.say(`commits v${own.written}, calls clear()`)
+        (state, local, step) => {
+          local.written = ++state.db
+          local.sinceTick = state.now
+          step.log(`commits v${local.written}, calls clear()`)
         },
-        (state, _own, step) => {
-          state.epoch = ++state.last
-          step.say(`epoch ${state.epoch}`)
+        (state, _local, step) => {
+          state.epoch = ++state.lastEpoch
+          step.log(`epoch ${state.epoch}`)
         },
-        (state, own, step) => {
-          if (!variant.fromSend) own.at = state.now
-          step.say('Redis has answered')
+        (state, local, step) => {
+          if (!variant.fromSend) local.sinceTick = state.now
+          step.log('Redis has answered')
         },
-        (state, own, step) => {
-          if (!variant.atOnce && state.now - own.at < TRUST_TICKS) return false
-          step.endWrite(own.written)
+        (state, local, step) => {
+          if (!variant.atOnce && state.now - local.sinceTick < TRUST_TICKS) return false
+          step.endWrite(local.written)
         },
       ],
     },
@@ -149,25 +151,26 @@ const epochs = (variant = {}) => ({
         ]
       : []),
   ],
-  checkEnd: (state) => (state.entry?.epoch === state.epoch && state.processes.at(-1).done ? oldEntry(state) : null),
+  checkEnd: (state) =>
+    state.entry?.epoch === state.epoch && state.processes.at(-1).done ? checkStaleEntry(state) : null,
 })
 
 export default [
-  slow(holds('clear(), epoch evicted, frozen processes', epochs({ evict: true }))),
-  holds('clear(), nothing cached at first', epochs({ cold: true })),
-  fails('control: clear() returns at once', ['read'], epochs({ atOnce: true })),
-  fails('control: the second counts from the answer with the epoch', ['read'], epochs({ fromReply: true })),
-  fails('control: clear() counts its second from the request', ['read'], epochs({ fromSend: true })),
+  slow(holds('clear(), epoch evicted, frozen processes', clearModel({ evict: true }))),
+  holds('clear(), nothing cached at first', clearModel({ cold: true })),
+  fails('control: clear() returns at once', ['read'], clearModel({ atOnce: true })),
+  fails('control: the second counts from the answer with the epoch', ['read'], clearModel({ fromReply: true })),
+  fails('control: clear() counts its second from the request', ['read'], clearModel({ fromSend: true })),
   fails(
     'control: a value is stored with the epoch after its load',
     ['read', 'end'],
-    epochs({ cold: true, stampLate: true }),
+    clearModel({ cold: true, stampLate: true }),
   ),
   fails(
     'control: a process restores an evicted epoch from its copy',
     ['read', 'end'],
-    epochs({ evict: true, restore: true }),
+    clearModel({ evict: true, restore: true }),
   ),
-  holds('callers share a load only if its epoch is still in use', epochs({ sharedLoad: 'checked' })),
-  fails('control: every accepted load is shared', ['read'], epochs({ sharedLoad: 'all' })),
+  holds('callers share a load only if its epoch is still in use', clearModel({ sharedLoad: 'checked' })),
+  fails('control: every accepted load is shared', ['read'], clearModel({ sharedLoad: 'all' })),
 ]

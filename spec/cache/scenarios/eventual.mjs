@@ -1,10 +1,12 @@
-// With 'eventual', a process keeps copies in its memory, and the messages that invalidate them can be lost.
-import { fails, holds, isSameCount, slow, TRUST_TICKS, tick, times } from '../parts.mjs'
+// With 'eventual', a process keeps copies in its memory, and the messages that invalidate them can be lost. So Redis
+// numbers the invalidations, and the process polls that number and drops its copies when it finds a gap.
+import { fails, holds, isSameCount, repeatSteps, slow, TRUST_TICKS, tick } from '../parts.mjs'
 
 // `sequence` counts invalidations, and `messages` are on their way to the process. `received` is the last number that
-// it has seen, and `confirmedAt` is when its copy was last known to be valid.
-const eventual = (variant = {}) => {
-  const drop = (state) => {
+// it has seen, and `confirmedAt` is when its copy was last known to be valid. `generation` counts how often it has
+// dropped its copy, so that a read can detect an invalidation that arrived while it was loading.
+const eventualModel = (variant = {}) => {
+  const dropCopy = (state) => {
     state.copy = null
     if (!variant.keepOvertaken) state.generation++
   }
@@ -24,57 +26,57 @@ const eventual = (variant = {}) => {
     processes: [
       {
         name: 'POLL',
-        steps: times(
+        steps: repeatSteps(
           2,
           variant.push
             ? [
-                (state, _own, step) => {
+                (state, _local, step) => {
                   state.messages.push({ heartbeat: [...state.sequence] })
-                  step.say('heartbeat published')
+                  step.log('heartbeat published')
                 },
               ]
             : [
-                (state, own, step) => {
-                  own.at = state.now
-                  step.say('asks for the number')
+                (state, local, step) => {
+                  local.sinceTick = state.now
+                  step.log('asks for the number')
                 },
-                (state, own, step) => {
+                (state, local, step) => {
                   state.sequence ??= [++state.series, 0]
-                  own.number = [...state.sequence]
-                  step.say(`Redis answers ${own.number}`)
+                  local.number = [...state.sequence]
+                  step.log(`Redis answers ${local.number}`)
                 },
-                (state, own, step) => {
-                  const known = state.received[0] === own.number[0] && state.received[1] >= own.number[1]
-                  if (!known && variant.awaitMessages && state.messages.length) return false
-                  if (!known && !variant.noNumber) {
-                    drop(state)
-                    state.received = own.number
+                (state, local, step) => {
+                  const isUpToDate = state.received[0] === local.number[0] && state.received[1] >= local.number[1]
+                  if (!isUpToDate && variant.awaitMessages && state.messages.length) return false
+                  if (!isUpToDate && !variant.noNumber) {
+                    dropCopy(state)
+                    state.received = local.number
                   }
-                  state.confirmedAt = own.at
-                  delete own.number
-                  delete own.at
-                  step.say(known ? 'no message is missing' : 'gap: drops all copies')
+                  state.confirmedAt = local.sinceTick
+                  delete local.number
+                  delete local.sinceTick
+                  step.log(isUpToDate ? 'no message is missing' : 'gap: drops all copies')
                 },
               ],
         ),
       },
       {
         name: 'MESSAGES',
-        steps: times(variant.push ? 3 : variant.other ? 2 : 1, [
-          (state, _own, step) => {
+        steps: repeatSteps(variant.push ? 3 : variant.other ? 2 : 1, [
+          (state, _local, step) => {
             const message = state.messages.shift()
             if (!message) return false
             if (message.heartbeat) {
               if (isSameCount(message.heartbeat, state.received)) state.confirmedAt = state.now
-              step.say('receives a heartbeat')
+              step.log('receives a heartbeat')
               return
             }
-            const late = message.number[0] === state.received[0] && message.number[1] <= state.received[1]
-            const next = message.number[0] === state.received[0] && message.number[1] === state.received[1] + 1
-            if (!message.other || (!late && !next && !variant.skipGaps)) drop(state)
-            if (!late) state.received = message.number
-            step.say(
-              `receives invalidation ${message.number}${message.other ? ' of another key' : ''}${late || next ? '' : ': gap'}`,
+            const isAlreadySeen = message.number[0] === state.received[0] && message.number[1] <= state.received[1]
+            const isNextInOrder = message.number[0] === state.received[0] && message.number[1] === state.received[1] + 1
+            if (!message.other || (!isAlreadySeen && !isNextInOrder && !variant.skipGaps)) dropCopy(state)
+            if (!isAlreadySeen) state.received = message.number
+            step.log(
+              `receives invalidation ${message.number}${message.other ? ' of another key' : ''}${isAlreadySeen || isNextInOrder ? '' : ': gap'}`,
             )
           },
         ]),
@@ -82,72 +84,72 @@ const eventual = (variant = {}) => {
       ...(variant.evict || variant.other ? ['R1'] : ['R1', 'R2']).map((name) => ({
         name,
         steps: [
-          (_state, _own, step) => {
+          (_state, _local, step) => {
             step.beginRead()
-            step.say('starts')
+            step.log('starts')
           },
-          (state, own, step) => {
+          (state, local, step) => {
             if (state.copy && state.now - state.confirmedAt < TRUST_TICKS) {
-              step.say('copy')
+              step.log('copy')
               return step.endRead(state.copy)
             }
-            own.generation = state.generation
-            step.say('no valid copy')
+            local.generation = state.generation
+            step.log('no valid copy')
           },
-          (state, own, step) => {
+          (state, local, step) => {
             state.entry ??= { version: state.db }
-            own.loaded = state.entry.version
-            step.say(`Redis: v${own.loaded}`)
+            local.loaded = state.entry.version
+            step.log(`Redis: v${local.loaded}`)
           },
-          (state, own, step) => {
-            const keep = own.generation === state.generation
-            if (keep) state.copy = own.loaded
-            step.say(keep ? 'keeps a copy' : 'invalidated meanwhile: no copy')
-            step.endRead(own.loaded)
+          (state, local, step) => {
+            const canKeep = local.generation === state.generation
+            if (canKeep) state.copy = local.loaded
+            step.log(canKeep ? 'keeps a copy' : 'invalidated meanwhile: no copy')
+            step.endRead(local.loaded)
           },
         ],
       })),
       {
         name: 'W',
         steps: [
-          (state, own, step) => {
-            own.written = ++state.db
-            step.say(`commits v${own.written}`)
+          (state, local, step) => {
+            local.written = ++state.db
+            step.log(`commits v${local.written}`)
           },
           ...(variant.apart === 'value first'
             ? [
-                (state, _own, step) => {
+                (state, _local, step) => {
                   state.entry = null
-                  step.say('deletes the value')
+                  step.log('deletes the value')
                 },
               ]
             : []),
-          (state, own, step) => {
+          (state, local, step) => {
             if (!variant.apart) state.entry = null
             state.sequence ??= [++state.series, 0]
             state.sequence[1]++
             state.messages.push({ number: [...state.sequence] })
-            own.at = state.now
-            step.say(`invalidate ${state.sequence}`)
+            local.sinceTick = state.now
+            step.log(`invalidate ${state.sequence}`)
           },
           ...(variant.apart === 'number first'
             ? [
-                (state, own, step) => {
+                (state, local, step) => {
                   state.entry = null
-                  own.at = state.now
-                  step.say('deletes the value')
+                  local.sinceTick = state.now
+                  step.log('deletes the value')
                 },
               ]
             : []),
-          (state, own, step) => {
+          (state, local, step) => {
             if (variant.own) {
-              if (variant.own === 'drops') drop(state)
-              step.say('its own copies')
-              return step.endWrite(own.written)
+              if (variant.own === 'drops') dropCopy(state)
+              step.log('its own copies')
+              return step.endWrite(local.written)
             }
-            if (state.now - own.at < (variant.bound ?? TRUST_TICKS)) return false
-            step.say('the promised time is over')
-            step.endWrite(own.written)
+            if (state.now - local.sinceTick < (variant.bound ?? TRUST_TICKS)) return false
+            step.log('the promised time is over')
+            step.endWrite(local.written)
           },
         ],
       },
@@ -156,11 +158,11 @@ const eventual = (variant = {}) => {
             {
               name: 'W2',
               steps: [
-                (state, _own, step) => {
+                (state, _local, step) => {
                   if (!state.sequence || state.sequence[1] === 0) return false
                   state.sequence[1]++
                   state.messages.push({ number: [...state.sequence], other: true })
-                  step.say(`invalidates another key ${state.sequence}`)
+                  step.log(`invalidates another key ${state.sequence}`)
                   step.stop()
                 },
               ],
@@ -198,25 +200,25 @@ const eventual = (variant = {}) => {
   }
 }
 
-// An invalidation after the number was evicted; its message is lost.
-const evictedNumber = (variant) => ({
+// Redis evicts the sequence number, and then the message of the next invalidation is lost.
+const evictedNumberModel = (variant) => ({
   init: () => ({ db: 1, sequence: [1, 1], series: 1, received: [1, 1], copy: 1 }),
   processes: [
     {
       name: 'W',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.sequence = null
-          step.say('Redis evicts the number')
+          step.log('Redis evicts the number')
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.db++
           state.sequence = [variant.restart ? 1 : ++state.series, 1]
-          step.say(`commits v2, invalidate ${state.sequence}, message lost`)
+          step.log(`commits v2, invalidate ${state.sequence}, message lost`)
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           if (!isSameCount(state.sequence, state.received)) state.copy = null
-          step.say(`the process compares ${state.sequence} with ${state.received}`)
+          step.log(`the process compares ${state.sequence} with ${state.received}`)
         },
       ],
     },
@@ -225,36 +227,49 @@ const evictedNumber = (variant) => ({
 })
 
 export default [
-  slow(holds('copies, lost messages, frozen process', eventual())),
-  slow(holds('an answer that overtakes its messages waits for them', eventual({ warm: true, awaitMessages: true }))),
-  holds('copies, number evicted', eventual({ warm: true, evict: true })),
+  slow(holds('copies, lost messages, frozen process', eventualModel())),
+  slow(
+    holds('an answer that overtakes its messages waits for them', eventualModel({ warm: true, awaitMessages: true })),
+  ),
+  holds('copies, number evicted', eventualModel({ warm: true, evict: true })),
   fails(
     'control: heartbeats are published, their age counts from their arrival',
     ['read'],
-    eventual({ warm: true, push: true }),
+    eventualModel({ warm: true, push: true }),
   ),
-  fails('control: numbers are not compared', ['read'], eventual({ warm: true, noNumber: true })),
-  fails('control: a copy is kept although a message came meanwhile', ['read'], eventual({ keepOvertaken: true })),
+  fails('control: numbers are not compared', ['read'], eventualModel({ warm: true, noNumber: true })),
+  fails('control: a copy is kept although a message came meanwhile', ['read'], eventualModel({ keepOvertaken: true })),
   fails(
     'control: the bound is not stated too high (one tick less)',
     ['read'],
-    eventual({ warm: true, bound: TRUST_TICKS - 1 }),
+    eventualModel({ warm: true, bound: TRUST_TICKS - 1 }),
   ),
-  slow(holds('a later message does not hide a lost one', eventual({ warm: true, other: true }))),
-  fails('control: only the highest number counts', ['read'], eventual({ warm: true, other: true, skipGaps: true })),
-  holds('the process that writes drops its own copies before the call returns', eventual({ warm: true, own: 'drops' })),
-  fails('control: the writer waits for the message like the others', ['read'], eventual({ warm: true, own: 'waits' })),
+  slow(holds('a later message does not hide a lost one', eventualModel({ warm: true, other: true }))),
+  fails(
+    'control: only the highest number counts',
+    ['read'],
+    eventualModel({ warm: true, other: true, skipGaps: true }),
+  ),
+  holds(
+    'the process that writes drops its own copies before the call returns',
+    eventualModel({ warm: true, own: 'drops' }),
+  ),
+  fails(
+    'control: the writer waits for the message like the others',
+    ['read'],
+    eventualModel({ warm: true, own: 'waits' }),
+  ),
   slow(
     holds(
       'Redis Cluster: two commands, first the value is deleted, then the number grows',
-      eventual({ warm: true, apart: 'value first' }),
+      eventualModel({ warm: true, apart: 'value first' }),
     ),
   ),
   fails(
     'control: first the number grows, then the value is deleted',
     ['read'],
-    eventual({ warm: true, apart: 'number first' }),
+    eventualModel({ warm: true, apart: 'number first' }),
   ),
-  holds('an evicted number starts at a random value', evictedNumber({})),
-  fails('control: an evicted number starts at 0 again', ['end'], evictedNumber({ restart: true })),
+  holds('an evicted number starts at a random value', evictedNumberModel({})),
+  fails('control: an evicted number starts at 0 again', ['end'], evictedNumberModel({ restart: true })),
 ]

@@ -1,13 +1,14 @@
-// A follower invalidates what the change log of the database reports.
-import { fails, holds, oldEntry, reader, warm } from '../parts.mjs'
+// Some writers change the database without invalidating the cache. A follower reads the database's change log, and
+// invalidates the rows that it reports.
+import { checkStaleEntry, fails, holds, reader, warmState } from '../parts.mjs'
 
 // Writers do not invalidate. Redis keeps `position` in the change log, and `db` is the number of changes in the log.
-const foreign = (name) => ({
+const externalWriter = (name) => ({
   name,
   steps: [
-    (state, _own, step) => {
+    (state, _local, step) => {
       state.db++
-      step.say(`changes the row: v${state.db}`)
+      step.log(`changes the row: v${state.db}`)
       step.stop()
     },
   ],
@@ -16,55 +17,55 @@ const foreign = (name) => ({
 const follower = (name, variant = {}) => ({
   name,
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       if (state.position === null) {
-        own.from = null
+        local.from = null
         if (variant.clearFirst) {
           state.entry = null
           state.pending = null
-          step.say('no position: clears the cache')
+          step.log('no position: clears the cache')
         } else {
-          own.to = state.db
-          step.say(`no position: the log ends at ${own.to}`)
+          local.to = state.db
+          step.log(`no position: the log ends at ${local.to}`)
         }
         return
       }
-      const from = variant.memory && own.remembered ? own.remembered : state.position
+      const from = variant.memory && local.remembered ? local.remembered : state.position
       if (from >= state.db) return false
-      own.from = from
-      own.to = state.db
-      step.say(`reads changes ${own.from + 1} to ${own.to}`)
+      local.from = from
+      local.to = state.db
+      step.log(`reads changes ${local.from + 1} to ${local.to}`)
     },
-    (state, own, step) => {
-      if (own.from === null && variant.clearFirst) {
+    (state, local, step) => {
+      if (local.from === null && variant.clearFirst) {
         state.position = state.db
-        step.say(`position ${state.position}`)
-        delete own.from
+        step.log(`position ${state.position}`)
+        delete local.from
         return step.goto(0)
       }
-      if (!variant.memory && !variant.apart && state.position !== own.from) {
-        step.say(`position is ${state.position}, not ${own.from}: reads again`)
-        delete own.from
-        delete own.to
+      if (!variant.memory && !variant.apart && state.position !== local.from) {
+        step.log(`position is ${state.position}, not ${local.from}: reads again`)
+        delete local.from
+        delete local.to
         return step.goto(0)
       }
       state.entry = null
       state.pending = null
-      step.say('invalidates')
+      step.log('invalidates')
       if (!variant.apart) {
-        state.position = own.to
-        if (variant.memory) own.remembered = own.to
-        step.say(`and stores position ${own.to}`)
-        delete own.from
-        delete own.to
+        state.position = local.to
+        if (variant.memory) local.remembered = local.to
+        step.log(`and stores position ${local.to}`)
+        delete local.from
+        delete local.to
         step.goto(0)
       }
     },
-    (state, own, step) => {
-      if (state.position === own.from) state.position = own.to
-      step.say(`position ${state.position}`)
-      delete own.from
-      delete own.to
+    (state, local, step) => {
+      if (state.position === local.from) state.position = local.to
+      step.log(`position ${state.position}`)
+      delete local.from
+      delete local.to
       step.goto(0)
     },
   ],
@@ -74,23 +75,23 @@ const backup = {
   name: 'backup or replica',
   times: 1,
   act: (state) => {
-    state.old = { entry: state.entry, pending: state.pending, position: state.position }
+    state.backup = { entry: state.entry, pending: state.pending, position: state.position }
   },
 }
 
-const restore = (part) => ({
-  name: `Redis goes back to it${part ? ` (only the node with the entry)` : ''}`,
+const restore = (onlyEntryNode) => ({
+  name: `Redis goes back to it${onlyEntryNode ? ` (only the node with the entry)` : ''}`,
   times: 1,
   act: (state) => {
-    if (!state.old) return false
-    state.entry = state.old.entry
-    state.pending = state.old.pending
-    if (!part) state.position = state.old.position
-    state.old = null
+    if (!state.backup) return false
+    state.entry = state.backup.entry
+    state.pending = state.backup.pending
+    if (!onlyEntryNode) state.position = state.backup.position
+    state.backup = null
   },
 })
 
-const emptied = {
+const restartEmpty = {
   name: 'Redis restarts empty',
   times: 1,
   act: (state) => {
@@ -100,17 +101,24 @@ const emptied = {
   },
 }
 
-const followed = (followers, faults, number = 2) => ({
-  init: warm({ position: 1, old: null }),
-  processes: [reader('R1'), ...(number > 1 ? [reader('R2')] : []), foreign('W1'), foreign('W2'), ...followers],
+const followModel = (followers, faults, readerCount = 2) => ({
+  init: warmState({ position: 1, backup: null }),
+  processes: [
+    reader('R1'),
+    ...(readerCount > 1 ? [reader('R2')] : []),
+    externalWriter('W1'),
+    externalWriter('W2'),
+    ...followers,
+  ],
   faults,
-  checkEnd: oldEntry,
+  checkEnd: checkStaleEntry,
 })
 
-// Change 1 belongs to a transaction that ends after the one with change 2. `key`: which of them changes the cached row.
-// The position says which numbers had been given out (below `next`) and which of them were still open.
-const openFirst = (variant) => ({
-  init: warm({ next: 1, open: [], log: ['open', 'open'] }),
+// Change 1 belongs to a transaction that can commit after the one with change 2. `variant.key` is the number of the
+// change that affects the cached row. The follower's position has two parts: the numbers below `next` had been
+// assigned, and those in `open` were not committed yet.
+const outOfOrderCommitModel = (variant) => ({
+  init: warmState({ next: 1, open: [], log: ['open', 'open'] }),
   processes: [
     reader('R'),
     ...[1, 2]
@@ -118,10 +126,10 @@ const openFirst = (variant) => ({
       .map((number) => ({
         name: `T${number}`,
         steps: [
-          (state, _own, step) => {
+          (state, _local, step) => {
             state.log[number - 1] = 'done'
             if (number === variant.key) state.db++
-            step.say(`commits change ${number}`)
+            step.log(`commits change ${number}`)
             step.stop()
           },
         ],
@@ -129,7 +137,7 @@ const openFirst = (variant) => ({
     {
       name: 'F',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           const open = [1, 2].filter((number) => state.log[number - 1] === 'open')
           const ids = [1, 2].filter(
             (number) =>
@@ -144,47 +152,51 @@ const openFirst = (variant) => ({
           }
           state.next = variant.byNumber ? Math.max(...ids) + 1 : variant.wait ? (open[0] ?? 3) : 3
           state.open = variant.byNumber || variant.wait ? [] : open
-          step.say(`applies ${ids}; position ${state.next}, open: ${state.open}`)
+          step.log(`applies ${ids}; position ${state.next}, open: ${state.open}`)
           step.goto(0)
         },
       ],
     },
   ],
-  checkEnd: oldEntry,
+  checkEnd: checkStaleEntry,
 })
 
 export default [
   holds(
     'Redis restored, position stored by the script that invalidates',
-    followed([follower('F')], [backup, restore()]),
+    followModel([follower('F')], [backup, restore()]),
   ),
   fails(
     'control: position stored by a second command',
     ['end'],
-    followed([follower('F', { apart: true })], [backup, restore()], 1),
+    followModel([follower('F', { apart: true })], [backup, restore()], 1),
   ),
   fails(
     'control: the follower goes on from its own memory',
     ['end'],
-    followed([follower('F', { memory: true })], [backup, restore()], 1),
+    followModel([follower('F', { memory: true })], [backup, restore()], 1),
   ),
-  holds('two followers at once, Redis restored', followed([follower('F1'), follower('F2')], [backup, restore()], 1)),
+  holds('two followers at once, Redis restored', followModel([follower('F1'), follower('F2')], [backup, restore()], 1)),
   holds(
     'Redis emptied: reads the end of the log, then clears',
-    followed([follower('F1'), follower('F2')], [emptied], 1),
+    followModel([follower('F1'), follower('F2')], [restartEmpty], 1),
   ),
   fails(
     'control: clears, then reads the end of the log',
     ['end'],
-    followed([follower('F', { clearFirst: true })], [emptied], 1),
+    followModel([follower('F', { clearFirst: true })], [restartEmpty], 1),
   ),
   fails(
     'limit: Redis Cluster, one node goes back, the position lies on another',
     ['end'],
-    followed([follower('F')], [backup, restore(true)], 1),
+    followModel([follower('F')], [backup, restore(true)], 1),
   ),
-  holds('a transaction with a lower number commits later', openFirst({ key: 1 })),
-  holds('an open transaction delays no other change', openFirst({ key: 2, never: true })),
-  fails('control: the position is the highest number read', ['end'], openFirst({ key: 1, byNumber: true })),
-  fails('control: changes wait for all older transactions', ['end'], openFirst({ key: 2, never: true, wait: true })),
+  holds('a transaction with a lower number commits later', outOfOrderCommitModel({ key: 1 })),
+  holds('an open transaction delays no other change', outOfOrderCommitModel({ key: 2, never: true })),
+  fails('control: the position is the highest number read', ['end'], outOfOrderCommitModel({ key: 1, byNumber: true })),
+  fails(
+    'control: changes wait for all older transactions',
+    ['end'],
+    outOfOrderCommitModel({ key: 2, never: true, wait: true }),
+  ),
 ]

@@ -1,10 +1,11 @@
-// Redis can go back in time. The epoch is tied to the server's history, and a process that has moved begins a new one.
-import { fails, holds, times } from '../parts.mjs'
+// Redis can lose invalidations when it restarts from a snapshot or fails over to a replica. So the epoch is tied to the
+// server's history, and a process that has moved to a server with another history begins a new epoch.
+import { fails, holds, repeatSteps } from '../parts.mjs'
 
-/** The status script. `seen` is the history that the caller has seen before. */
-function status(state, server, seen, variant) {
+/** Models the status script, which returns the epoch. `seenHistory` is the history that the caller saw last. */
+function runStatusScript(state, server, seenHistory, variant) {
   const isForeign = !variant.noHistory && server.historyOfEpoch !== server.history
-  const hasMoved = !variant.noMove && seen !== undefined && seen !== server.history
+  const hasMoved = !variant.noMove && seenHistory !== undefined && seenHistory !== server.history
   if (isForeign || hasMoved) server.epoch = ++state.lastEpoch
   server.historyOfEpoch = server.history
   return server.epoch
@@ -12,37 +13,46 @@ function status(state, server, seen, variant) {
 
 const newServer = (history) => ({ history, historyOfEpoch: 'first', epoch: 1, entry: { version: 1, epoch: 1 } })
 
-/** A process whose trust in its epoch never ends by time. It reads, and after a miss polls once more. */
+/** A process whose trust in its epoch never expires. It reads, and after a miss polls once more. */
 const trustingReader = (name, variant) => ({
   name,
   steps: [
-    (_state, _own, step) => step.beginRead(),
-    ...times(2, [
-      (state, own, step) => {
-        own.entry = state.redis.entry
-        step.say(own.entry ? `GET: v${own.entry.version}` : 'GET: miss')
+    (_state, _local, step) => step.beginRead(),
+    ...repeatSteps(2, [
+      (state, local, step) => {
+        local.entry = state.redis.entry
+        step.log(local.entry ? `GET: v${local.entry.version}` : 'GET: miss')
       },
-      (state, own, step) => {
-        const checks = !variant.noBreaks && !(variant.firstOnly && own.hasPolled)
-        if (checks && state.trusted.breaks !== state.breaks) {
-          state.trusted = { epoch: status(state, state.redis, undefined, variant), breaks: state.breaks }
-          step.say(`asks again: epoch ${state.trusted.epoch}`)
+      (state, local, step) => {
+        const checksConnection = !variant.noBreaks && !(variant.firstOnly && local.hasPolled)
+        if (checksConnection && state.trusted.disconnects !== state.disconnects) {
+          state.trusted = {
+            epoch: runStatusScript(state, state.redis, undefined, variant),
+            disconnects: state.disconnects,
+          }
+          step.log(`asks again: epoch ${state.trusted.epoch}`)
         }
-        if (own.entry?.epoch === state.trusted.epoch) return step.endRead(own.entry.version)
-        own.hasPolled = true
+        if (local.entry?.epoch === state.trusted.epoch) return step.endRead(local.entry.version)
+        local.hasPolled = true
       },
     ]),
-    (state, _own, step) => step.endRead(state.db),
+    (state, _local, step) => step.endRead(state.db),
   ],
 })
 
-const commit = (state, own, step) => {
-  own.written = ++state.db
-  step.say(`commits v${own.written}`)
+const commit = (state, local, step) => {
+  local.written = ++state.db
+  step.log(`commits v${local.written}`)
 }
 
-const restart = (variant = {}) => ({
-  init: () => ({ db: 1, lastEpoch: 1, breaks: 0, redis: newServer('first'), trusted: { epoch: 1, breaks: 0 } }),
+const restartModel = (variant = {}) => ({
+  init: () => ({
+    db: 1,
+    lastEpoch: 1,
+    disconnects: 0,
+    redis: newServer('first'),
+    trusted: { epoch: 1, disconnects: 0 },
+  }),
   processes: [
     trustingReader('R1', variant),
     trustingReader('R2', variant),
@@ -50,9 +60,9 @@ const restart = (variant = {}) => ({
       name: 'W',
       steps: [
         commit,
-        (state, own, step) => {
+        (state, local, step) => {
           state.redis.entry = null
-          step.endWrite(own.written)
+          step.endWrite(local.written)
         },
       ],
     },
@@ -62,31 +72,31 @@ const restart = (variant = {}) => ({
       name: 'Redis restarts from its snapshot',
       times: 2,
       act: (state) => {
-        state.redis = newServer(`restart ${++state.breaks}`)
+        state.redis = newServer(`restart ${++state.disconnects}`)
       },
     },
   ],
 })
 
-/** The replica is promoted already. The writer is still on the old primary, and moves at any time. */
-const failover = (variant = {}) => ({
+/** The replica has already been promoted. The writer is still on the old primary, and can move at any time. */
+const failoverModel = (variant = {}) => ({
   init: () => ({ db: 1, lastEpoch: 1, old: newServer('first'), next: newServer('promoted'), writerOn: 'old' }),
   processes: [
     {
       name: 'R',
       steps: [
-        (state, own, step) => {
-          own.epoch = status(state, state.next, undefined, variant)
+        (state, local, step) => {
+          local.epoch = runStatusScript(state, state.next, undefined, variant)
           state.next.ticket = true
-          step.say(`new primary: epoch ${own.epoch}, may load`)
+          step.log(`new primary: epoch ${local.epoch}, may load`)
         },
-        (state, own, step) => {
-          own.loaded = state.db
-          step.say(`database: v${own.loaded}`)
+        (state, local, step) => {
+          local.loaded = state.db
+          step.log(`database: v${local.loaded}`)
         },
-        (state, own, step) => {
-          if (state.next.ticket) state.next.entry = { version: own.loaded, epoch: own.epoch }
-          step.say(state.next.ticket ? `stores v${own.loaded}` : 'not stored')
+        (state, local, step) => {
+          if (state.next.ticket) state.next.entry = { version: local.loaded, epoch: local.epoch }
+          step.log(state.next.ticket ? `stores v${local.loaded}` : 'not stored')
         },
       ],
     },
@@ -94,26 +104,26 @@ const failover = (variant = {}) => ({
       name: 'W',
       steps: [
         commit,
-        (state, own, step) => {
+        (state, local, step) => {
           const server = state[state.writerOn]
-          own.seen = server.history
+          local.seen = server.history
           server.entry = null
           server.ticket = false
-          step.say(`invalidates on the ${state.writerOn} primary`)
+          step.log(`invalidates on the ${state.writerOn} primary`)
         },
-        (state, own, step) => {
+        (state, local, step) => {
           if (variant.exits) return step.stop()
           if (state.writerOn === 'old') return false
-          step.say(`asks again: epoch ${status(state, state.next, own.seen, variant)}`)
+          step.log(`asks again: epoch ${runStatusScript(state, state.next, local.seen, variant)}`)
         },
       ],
     },
     {
       name: 'SENTINEL',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.writerOn = 'next'
-          step.say('demotes the old primary')
+          step.log('demotes the old primary')
         },
       ],
     },
@@ -123,11 +133,11 @@ const failover = (variant = {}) => ({
 })
 
 export default [
-  holds('Redis restarts from a snapshot, twice', restart()),
-  fails('control: the epoch is restored with the data', ['read'], restart({ noHistory: true })),
-  fails('control: the trust in an epoch outlives the connection', ['read'], restart({ noBreaks: true })),
-  fails('control: a waiting read keeps the epoch of its start', ['read'], restart({ firstOnly: true })),
-  holds('two primaries take writes, and the writer moves', failover()),
-  fails('control: one new epoch for each server', ['end'], failover({ noMove: true })),
-  fails('limit: the writer exits while it is on the old primary', ['end'], failover({ exits: true })),
+  holds('Redis restarts from a snapshot, twice', restartModel()),
+  fails('control: the epoch is restored with the data', ['read'], restartModel({ noHistory: true })),
+  fails('control: the trust in an epoch outlives the connection', ['read'], restartModel({ noBreaks: true })),
+  fails('control: a waiting read keeps the epoch of its start', ['read'], restartModel({ firstOnly: true })),
+  holds('two primaries take writes, and the writer moves', failoverModel()),
+  fails('control: one new epoch for each server', ['end'], failoverModel({ noMove: true })),
+  fails('limit: the writer exits while it is on the old primary', ['end'], failoverModel({ exits: true })),
 ]

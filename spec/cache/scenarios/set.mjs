@@ -1,154 +1,158 @@
-// `set` overwrites a cached row with a higher version.
-import { evictState, evictValue, fails, holds, oldEntry, refresher, warm } from '../parts.mjs'
+// Concurrent calls of `set` can reach Redis in any order, so `set` overwrites a cached row only with a higher version.
+import { checkStaleEntry, evictState, evictValue, fails, holds, refresher, warmState } from '../parts.mjs'
 
 // `rowVersion` is the version column, which an entry carries too. `deleted` means that the row does not exist.
-const versioned = (name) => ({
+const versionedReader = (name) => ({
   name,
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       step.beginRead()
       if (state.entry && state.entry.epoch === state.epoch) {
-        step.say('hit')
+        step.log('hit')
         return step.endRead(state.entry.version)
       }
       if (!state.pending) {
-        own.token = ++state.lastToken
-        state.pending = { ticket: own.token }
+        local.token = ++state.lastToken
+        state.pending = { ticket: local.token }
       }
-      step.say('miss')
+      step.log('miss')
     },
-    (state, own, step) => {
-      own.row = {
+    (state, local, step) => {
+      local.row = {
         version: state.db,
         rowVersion: state.rowVersion,
         epoch: state.epoch,
         ...(state.deleted && { deleted: true }),
       }
-      step.say(`database: v${state.db}${state.deleted ? ', no row' : ''}`)
+      step.log(`database: v${state.db}${state.deleted ? ', no row' : ''}`)
     },
-    (state, own, step) => {
-      const accepted = own.token && state.pending?.ticket === own.token
+    (state, local, step) => {
+      const accepted = local.token && state.pending?.ticket === local.token
       if (accepted) {
-        state.entry = own.row
+        state.entry = local.row
         state.pending = null
       }
-      step.say(accepted ? 'stores' : 'not stored')
-      step.endRead(own.row.version)
+      step.log(accepted ? 'stores' : 'not stored')
+      step.endRead(local.row.version)
     },
   ],
 })
 
-const set = (name, variant = {}) => ({
+const setter = (name, variant = {}) => ({
   name,
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       if (state.deleted) return step.stop()
-      own.written = ++state.db
-      own.rowVersion = ++state.rowVersion
-      step.say(`save: v${own.written}, version ${own.rowVersion}`)
+      local.written = ++state.db
+      local.rowVersion = ++state.rowVersion
+      step.log(`save: v${local.written}, version ${local.rowVersion}`)
     },
-    (state, own, step) => {
+    (state, local, step) => {
       if (variant.blind || (state.entry ? !state.entry.deleted || variant.overwriteNotFound : variant.create)) {
-        if (variant.blind || !state.entry || state.entry.deleted || own.rowVersion > state.entry.rowVersion) {
+        if (variant.blind || !state.entry || state.entry.deleted || local.rowVersion > state.entry.rowVersion) {
           state.entry = {
-            version: own.written,
-            rowVersion: own.rowVersion,
+            version: local.written,
+            rowVersion: local.rowVersion,
             epoch: variant.newEpoch ? state.epoch : (state.entry?.epoch ?? state.epoch),
           }
-          step.say(`caches v${own.written}`)
-        } else step.say('a newer version is cached')
+          step.log(`caches v${local.written}`)
+        } else step.log('a newer version is cached')
       } else {
         state.entry = null
-        step.say('nothing to overwrite')
+        step.log('nothing to overwrite')
       }
       if (!variant.keepLoad) state.pending = null
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
-const sets = (variant, more = []) => ({
-  init: warm({ rowVersion: 1, epoch: 1, deleted: false, entry: { version: 1, rowVersion: 1, epoch: 1 } }),
+const setModel = (variant, otherWriters = []) => ({
+  init: warmState({ rowVersion: 1, epoch: 1, deleted: false, entry: { version: 1, rowVersion: 1, epoch: 1 } }),
   processes: [
-    versioned('R1'),
-    ...(more.length ? [] : [versioned('R2')]),
-    set('S1', variant),
-    ...(more.length ? more : [set('S2', variant)]),
+    versionedReader('R1'),
+    ...(otherWriters.length ? [] : [versionedReader('R2')]),
+    setter('S1', variant),
+    ...(otherWriters.length ? otherWriters : [setter('S2', variant)]),
   ],
   faults: [evictValue, evictState],
-  checkEnd: (state) => (state.entry?.epoch === state.epoch ? oldEntry(state) : null),
+  checkEnd: (state) => (state.entry?.epoch === state.epoch ? checkStaleEntry(state) : null),
 })
 
-const remove = () => ({
+const deleter = () => ({
   name: 'DELETE',
   steps: [
-    (state, own, step) => {
-      own.written = ++state.db
+    (state, local, step) => {
+      local.written = ++state.db
       state.deleted = true
-      step.say(`deletes the row: v${own.written}`)
+      step.log(`deletes the row: v${local.written}`)
     },
-    (state, _own, step) => {
+    (state, _local, step) => {
       state.entry = null
       state.pending = null
-      step.say('invalidate')
+      step.log('invalidate')
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
-const insert = (variant = {}) => ({
+const inserter = (variant = {}) => ({
   name: 'INSERT',
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       if (!state.deleted) return false
-      own.written = ++state.db
+      local.written = ++state.db
       state.deleted = false
       state.rowVersion = variant.restart ? 1 : state.rowVersion + 1
-      step.say(`inserts it again: v${own.written}, version ${state.rowVersion}`)
+      step.log(`inserts it again: v${local.written}, version ${state.rowVersion}`)
     },
-    (state, _own, step) => {
+    (state, _local, step) => {
       state.entry = null
       state.pending = null
-      step.say('invalidate')
+      step.log('invalidate')
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
 const clearAll = {
   name: 'CLEAR',
   steps: [
-    (state, own, step) => {
-      own.written = ++state.db
+    (state, local, step) => {
+      local.written = ++state.db
       state.rowVersion++
-      step.say(`changes all rows: v${own.written}`)
+      step.log(`changes all rows: v${local.written}`)
     },
-    (state, _own, step) => {
+    (state, _local, step) => {
       state.epoch++
-      step.say('clear()')
+      step.log('clear()')
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 }
 
-const refreshed = (variant) => ({
-  ...sets(variant),
-  processes: [versioned('R'), refresher(), set('S1', variant), set('S2', variant)],
+const refreshModel = (variant) => ({
+  ...setModel(variant),
+  processes: [versionedReader('R'), refresher(), setter('S1', variant), setter('S2', variant)],
 })
 
 export default [
-  holds('two sets, slow replies, eviction', sets({})),
-  fails('control: the last reply wins', ['read', 'end'], sets({ blind: true })),
-  fails('control: a set also creates a missing value', ['read', 'end'], sets({ create: true })),
-  holds('set and delete: a cached "not found" is dropped, not overwritten', sets({}, [remove()])),
-  fails('control: a cached "not found" is overwritten', ['end'], sets({ overwriteNotFound: true }, [remove()])),
-  holds('delete and insert, version goes on growing', sets({}, [remove(), insert()])),
-  fails('limit: the new row starts at version 1 again', ['end'], sets({}, [remove(), insert({ restart: true })])),
+  holds('two sets, slow replies, eviction', setModel({})),
+  fails('control: the last reply wins', ['read', 'end'], setModel({ blind: true })),
+  fails('control: a set also creates a missing value', ['read', 'end'], setModel({ create: true })),
+  holds('set and delete: a cached "not found" is dropped, not overwritten', setModel({}, [deleter()])),
+  fails('control: a cached "not found" is overwritten', ['end'], setModel({ overwriteNotFound: true }, [deleter()])),
+  holds('delete and insert, version goes on growing', setModel({}, [deleter(), inserter()])),
+  fails(
+    'limit: the new row starts at version 1 again',
+    ['end'],
+    setModel({}, [deleter(), inserter({ restart: true })]),
+  ),
   holds(
     'set and clear() or invalidateTag: the overwritten value keeps its epoch and tag versions',
-    sets({}, [clearAll]),
+    setModel({}, [clearAll]),
   ),
-  fails('control: the new value gets the present ones', ['read', 'end'], sets({ newEpoch: true }, [clearAll])),
-  holds('set while an expired value is loaded again', refreshed({})),
-  fails('control: set leaves that load its ticket', ['read', 'end'], refreshed({ keepLoad: true })),
+  fails('control: the new value gets the present ones', ['read', 'end'], setModel({ newEpoch: true }, [clearAll])),
+  holds('set while an expired value is loaded again', refreshModel({})),
+  fails('control: set leaves that load its ticket', ['read', 'end'], refreshModel({ keepLoad: true })),
 ]

@@ -1,122 +1,126 @@
 // All callers of all processes share one load, and none of them gets a value that is too old for it.
 import {
+  checkStaleEntry,
   evictState,
   evictValue,
   fails,
+  hasUnfinishedProcess,
   holds,
-  initial,
-  oldEntry,
+  initialState,
   reader,
+  repeatSteps,
   sharedLoad,
-  times,
-  unfinished,
   writer,
 } from '../parts.mjs'
 
-/** Each reader is another process. A waiter polls; a new loader without a value means that a load was refused. */
+/**
+ * A reader in a separate process, which polls while another one loads. If it sees a new ticket but still no value,
+ * the previous load was rejected.
+ */
 const poller = (name, variant = {}) => ({
   name,
   canCrash: variant.canCrash,
   steps: [
-    (_state, _own, step) => {
+    (_state, _local, step) => {
       step.beginRead()
-      step.say('starts')
+      step.log('starts')
     },
-    (state, own, step) => {
+    (state, local, step) => {
       if (state.entry) {
-        step.say('hit')
+        step.log('hit')
         return step.endRead(state.entry.version)
       }
       if (variant.noTicket || !state.pending) {
-        own.token = ++state.lastToken
-        state.pending = { ticket: own.token }
-        step.say(`miss, may load #${own.token}`)
+        local.token = ++state.lastToken
+        state.pending = { ticket: local.token }
+        step.log(`miss, may load #${local.token}`)
         return
       }
-      if (own.seenTicket === state.pending.ticket) return false
-      own.refused = own.seenTicket ? (own.refused ?? 0) + 1 : 0
-      own.seenTicket = state.pending.ticket
-      if (variant.waitForEver && own.refused > 2) {
-        step.say('waits for a fourth loader')
+      if (local.seenTicket === state.pending.ticket) return false
+      local.refused = local.seenTicket ? (local.refused ?? 0) + 1 : 0
+      local.seenTicket = state.pending.ticket
+      if (variant.waitForEver && local.refused > 2) {
+        step.log('waits for a fourth loader')
         return step.endRead(0)
       }
-      if (!variant.waitForEver && own.refused >= 2) {
-        step.say('two loads were refused: loads for itself')
+      if (!variant.waitForEver && local.refused >= 2) {
+        step.log('two loads were refused: loads for itself')
         return
       }
-      step.say(`#${own.seenTicket} loads, waits`)
+      step.log(`#${local.seenTicket} loads, waits`)
       step.goto(1)
     },
-    (state, own, step) => {
-      own.loaded = state.db
+    (state, local, step) => {
+      local.loaded = state.db
       state.loads++
-      step.say(`database: v${own.loaded}`)
+      step.log(`database: v${local.loaded}`)
     },
-    (state, own, step) => {
-      const accepted = own.token && state.pending?.ticket === own.token
+    (state, local, step) => {
+      const accepted = local.token && state.pending?.ticket === local.token
       if (accepted) {
-        state.entry = { version: own.loaded }
+        state.entry = { version: local.loaded }
         state.pending = null
       }
-      step.say(accepted ? 'stores' : 'not stored')
-      step.endRead(own.loaded)
+      step.log(accepted ? 'stores' : 'not stored')
+      step.endRead(local.loaded)
     },
   ],
 })
 
-const oneLoad = (state) =>
-  unfinished(state) ? 'a process waits for ever' : state.loads !== 1 ? `${state.loads} loads` : null
+const checkSingleLoad = (state) =>
+  hasUnfinishedProcess(state) ? 'a process waits for ever' : state.loads !== 1 ? `${state.loads} loads` : null
 
+/** Other processes keep starting loads, and a write revokes the ticket of each one. */
 const busyKey = {
   name: 'OTHERS',
-  steps: times(4, [
-    (state, _own, step) => {
+  steps: repeatSteps(4, [
+    (state, _local, step) => {
       if (state.pending) return false
       state.entry = null
       state.pending = { ticket: ++state.lastToken }
-      step.say(`another process may load #${state.lastToken}`)
+      step.log(`another process may load #${state.lastToken}`)
     },
-    (state, _own, step) => {
+    (state, _local, step) => {
       state.pending = null
-      step.say('a write revokes it')
+      step.log('a write revokes it')
     },
   ]),
 }
 
-// After two refusals: the waiters of one process share one more load, whose result is not checked.
-const lastLoad = (variant) => ({
-  init: initial({ flight: 'waiting' }),
+// After two rejected loads, the waiters in one process share one more load, whose result is not checked.
+const lastLoadModel = (variant) => ({
+  init: initialState({ flight: 'waiting' }),
   processes: [
     {
       name: 'LOADER',
       steps: [
-        (_state, _own, step) => {
+        (_state, _local, step) => {
           step.beginRead()
-          step.say('has waited twice')
+          step.log('has waited twice')
         },
-        (state, own, step) => {
+        (state, local, step) => {
           if (!variant.open) state.flight = 'begun'
-          own.loaded = state.db
-          step.say(`database: v${own.loaded}`)
+          local.loaded = state.db
+          step.log(`database: v${local.loaded}`)
         },
-        (state, own, step) => {
-          state.flight = { version: own.loaded }
-          step.say('shares it')
-          step.endRead(own.loaded)
+        (state, local, step) => {
+          state.flight = { version: local.loaded }
+          step.log('shares it')
+          step.endRead(local.loaded)
         },
       ],
     },
     ...['J1', 'J2'].map((name) => ({
       name,
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           step.beginRead()
           if (state.flight !== 'waiting') return step.stop()
-          step.say('waits, too')
+          step.log('waits, too')
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           if (!state.flight.version) return false
-          step.say('takes the result')
+          step.log('takes the result')
           step.endRead(state.flight.version)
         },
       ],
@@ -126,35 +130,36 @@ const lastLoad = (variant) => ({
   ],
 })
 
-// Each read has a number, and the outcome says which reads began before the load and before the fill.
-const numberedFlight = (variant) => ({
-  init: initial({ reads: 0 }),
+// Reads are numbered as they begin. The flight's `lastRead` is the last one that may use its result: the last to begin
+// before the fill (the command that stores the value) was sent if Redis accepted it, and otherwise before the load.
+const numberedFlightModel = (variant) => ({
+  init: initialState({ reads: 0 }),
   faults: [evictState],
   processes: [
     {
       name: 'LOADER',
       steps: [
-        (state, own, step) => {
-          own.token = ++state.lastToken
-          state.pending = { ticket: own.token }
-          own.loadedAfter = state.reads
-          step.say('gets a ticket, sends the query')
+        (state, local, step) => {
+          local.token = ++state.lastToken
+          state.pending = { ticket: local.token }
+          local.loadedAfter = state.reads
+          step.log('gets a ticket, sends the query')
         },
-        (state, own, step) => {
-          own.loaded = state.db
-          step.say('the database answers')
+        (state, local, step) => {
+          local.loaded = state.db
+          step.log('the database answers')
         },
-        (state, own, step) => {
-          own.confirmedAfter = state.reads
-          step.say('sends the fill')
+        (state, local, step) => {
+          local.confirmedAfter = state.reads
+          step.log('sends the fill')
         },
-        (state, own, step) => {
-          own.accepted = state.pending?.ticket === own.token
-          step.say(own.accepted ? 'stored' : 'refused')
+        (state, local, step) => {
+          local.accepted = state.pending?.ticket === local.token
+          step.log(local.accepted ? 'stored' : 'refused')
         },
-        (state, own, step) => {
-          const confirmedAfter = variant.countAtReply ? state.reads : own.confirmedAfter
-          state.flight = { version: own.loaded, lastRead: own.accepted ? confirmedAfter : own.loadedAfter }
+        (state, local, step) => {
+          const confirmedAfter = variant.countAtReply ? state.reads : local.confirmedAfter
+          state.flight = { version: local.loaded, lastRead: local.accepted ? confirmedAfter : local.loadedAfter }
           step.stop()
         },
       ],
@@ -162,14 +167,14 @@ const numberedFlight = (variant) => ({
     ...['J1', 'J2'].map((name) => ({
       name,
       steps: [
-        (state, own, step) => {
+        (state, local, step) => {
           step.beginRead()
-          own.number = ++state.reads
-          step.say('joins the flight')
+          local.number = ++state.reads
+          step.log('joins the flight')
         },
-        (state, own, step) => {
+        (state, local, step) => {
           if (!state.flight) return false
-          step.endRead(own.number <= state.flight.lastRead ? state.flight.version : state.db)
+          step.endRead(local.number <= state.flight.lastRead ? state.flight.version : state.db)
         },
       ],
     })),
@@ -179,48 +184,51 @@ const numberedFlight = (variant) => ({
 
 export default [
   holds('waiting and polling, eviction, 2 writers', {
-    init: initial({ loads: 0 }),
+    init: initialState({ loads: 0 }),
     processes: [poller('P1'), poller('P2'), writer('W1'), writer('W2')],
     faults: [evictValue, evictState],
-    checkEnd: oldEntry,
+    checkEnd: checkStaleEntry,
   }),
   holds('4 processes, cold key, no faults: one load', {
-    init: initial({ loads: 0 }),
+    init: initialState({ loads: 0 }),
     processes: ['P1', 'P2', 'P3', 'P4'].map((name) => poller(name)),
-    checkEnd: oneLoad,
+    checkEnd: checkSingleLoad,
   }),
   fails('control: no ticket', ['end'], {
-    init: initial({ loads: 0 }),
+    init: initialState({ loads: 0 }),
     processes: ['P1', 'P2', 'P3'].map((name) => poller(name, { noTicket: true })),
-    checkEnd: oneLoad,
+    checkEnd: checkSingleLoad,
   }),
   holds('a key written all the time: a waiter gets its value', {
-    init: initial({ loads: 0 }),
+    init: initialState({ loads: 0 }),
     processes: [poller('P'), busyKey],
     checkEnd: (state) => (!state.processes[0].done ? 'waits for ever' : null),
   }),
   fails('control: waiters do not count new loaders', ['read'], {
-    init: initial({ loads: 0 }),
+    init: initialState({ loads: 0 }),
     processes: [poller('P', { waitForEver: true }), busyKey],
   }),
   holds('callers of one process share accepted loads', {
-    init: initial(),
+    init: initialState(),
     processes: [...sharedLoad({}), reader('R'), writer('W')],
     faults: [evictValue, evictState],
-    checkEnd: oldEntry,
+    checkEnd: checkStaleEntry,
   }),
   fails('control: callers share refused loads, too', ['read'], {
-    init: initial(),
+    init: initialState(),
     processes: [...sharedLoad({ takeAll: true }), writer('W')],
     faults: [evictState],
-    checkEnd: oldEntry,
+    checkEnd: checkStaleEntry,
   }),
-  holds('after two refusals, the callers that wait share a load that begins then', lastLoad({})),
-  fails('control: later callers join an uncached load', ['read'], lastLoad({ open: true })),
-  holds('a read uses a flight if it began before the load, or before an accepted fill was sent', numberedFlight({})),
+  holds('after two refusals, the callers that wait share a load that begins then', lastLoadModel({})),
+  fails('control: later callers join an uncached load', ['read'], lastLoadModel({ open: true })),
+  holds(
+    'a read uses a flight if it began before the load, or before an accepted fill was sent',
+    numberedFlightModel({}),
+  ),
   fails(
     'control: it is enough to begin before the answer to the fill',
     ['read'],
-    numberedFlight({ countAtReply: true }),
+    numberedFlightModel({ countAtReply: true }),
   ),
 ]

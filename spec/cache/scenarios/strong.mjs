@@ -1,22 +1,32 @@
 // With 'strong', a read is as fresh as any earlier read, including queries that bypass the cache.
-import { evictState, evictValue, fails, holds, initial, oldEntry, reader, sharedLoad, warm } from '../parts.mjs'
+import {
+  checkStaleEntry,
+  evictState,
+  evictValue,
+  fails,
+  holds,
+  initialState,
+  reader,
+  sharedLoad,
+  warmState,
+} from '../parts.mjs'
 
 // `pending.lock` is the running update. While `pending.markers` has a write that may commit, reads go to the database.
-const begin = (state, own, variant) => {
-  own.token = ++state.lastToken
+const beginUpdate = (state, local, variant) => {
+  local.token = ++state.lastToken
   if (!variant.keepValue) state.entry = null
   state.pending = {
-    markers: [...(state.pending?.markers ?? []), own.token],
-    lock: variant.shared ? state.pending?.lock : own.token,
+    markers: [...(state.pending?.markers ?? []), local.token],
+    lock: variant.shared ? state.pending?.lock : local.token,
   }
 }
 
-const end = (state, own, keepMark) => {
+const endUpdate = (state, local, keepMarker) => {
   state.entry = null
   if (!state.pending) return
   delete state.pending.ticket
-  if (!keepMark) state.pending.markers = (state.pending.markers ?? []).filter((token) => token !== own.token)
-  if (state.pending.lock === own.token) delete state.pending.lock
+  if (!keepMarker) state.pending.markers = (state.pending.markers ?? []).filter((token) => token !== local.token)
+  if (state.pending.lock === local.token) delete state.pending.lock
   if (!state.pending.markers?.length) state.pending = null
 }
 
@@ -24,33 +34,33 @@ const update = (name, variant = {}) => ({
   name,
   canCrash: variant.canCrash,
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       if (state.pending?.lock) return false
-      begin(state, own, variant)
-      step.say(`lock #${own.token}, value deleted`)
+      beginUpdate(state, local, variant)
+      step.log(`lock #${local.token}, value deleted`)
     },
-    (state, own, step) => {
-      if (state.timedOut?.includes(own.token)) {
-        step.say('the database has ended the transaction')
+    (state, local, step) => {
+      if (state.timedOut?.includes(local.token)) {
+        step.log('the database has ended the transaction')
         return step.stop()
       }
-      own.written = ++state.db
-      step.say(`commits v${own.written}`)
+      local.written = ++state.db
+      step.log(`commits v${local.written}`)
     },
-    (state, own, step) => {
-      end(state, own)
-      step.say('unlock, value deleted')
+    (state, local, step) => {
+      endUpdate(state, local)
+      step.log('unlock, value deleted')
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
-const direct = (name = 'SQL') => ({
+const databaseReader = (name = 'SQL') => ({
   name,
   steps: [
-    (state, _own, step) => {
+    (state, _local, step) => {
       step.beginRead()
-      step.say(`reads the database: v${state.db}`)
+      step.log(`reads the database: v${state.db}`)
       step.endRead(state.db, true)
     },
   ],
@@ -58,18 +68,18 @@ const direct = (name = 'SQL') => ({
 
 const STRONG = { strong: true }
 
-/** The lock's time is over. `late`: the database may still commit afterwards. */
-const lockOver = (late) => ({
-  name: `writeTimeoutMs is over${late ? ', the writer was frozen before it began its transaction' : ''}`,
+/** The lock expires. Unless `canCommitLater` is set, the database has aborted the transaction by then. */
+const lockExpires = (canCommitLater) => ({
+  name: `writeTimeoutMs is over${canCommitLater ? ', the writer was frozen before it began its transaction' : ''}`,
   times: 1,
   act: (state) => {
     if (!state.pending?.markers?.length) return false
-    if (!late) state.timedOut = [...(state.timedOut ?? []), ...state.pending.markers]
+    if (!canCommitLater) state.timedOut = [...(state.timedOut ?? []), ...state.pending.markers]
     state.pending = null
   },
 })
 
-const evictLoad = {
+const ticketExpires = {
   name: 'the ticket expires',
   times: 1,
   act: (state) => {
@@ -79,53 +89,53 @@ const evictLoad = {
   },
 }
 
-const lost = (what, strong, canCrash) => ({
-  init: warm(),
+const lostLockModel = (fault, strong, canCrash) => ({
+  init: warmState(),
   processes: [
     reader('R1', { strong }),
     reader('R2', { strong }),
-    ...(strong ? [direct()] : []),
+    ...(strong ? [databaseReader()] : []),
     update('W', { canCrash }),
   ],
-  faults: [what],
-  checkEnd: oldEntry,
+  faults: [fault],
+  checkEnd: checkStaleEntry,
 })
 
-// The connection breaks during COMMIT. The commit lands later, but before the lock's time is over.
-const unknown = (variant, more = []) => ({
-  init: warm({ commitUnderWay: null }),
+// The connection breaks during COMMIT. The commit lands later, but before the lock expires.
+const unknownCommitModel = (variant, otherWriters = []) => ({
+  init: warmState({ commitUnderWay: null }),
   processes: [
     reader('R1', STRONG),
-    ...(more.length ? [] : [reader('R2', STRONG)]),
-    direct(),
+    ...(otherWriters.length ? [] : [reader('R2', STRONG)]),
+    databaseReader(),
     {
       name: 'W1',
       steps: [
-        (state, own, step) => {
+        (state, local, step) => {
           if (state.pending?.lock) return false
-          begin(state, own, variant)
-          step.say(`lock #${own.token}`)
+          beginUpdate(state, local, variant)
+          step.log(`lock #${local.token}`)
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.commitUnderWay = 'sent'
-          step.say('COMMIT sent, connection lost')
+          step.log('COMMIT sent, connection lost')
         },
-        (state, own, step) => {
-          end(state, own, !variant.clear)
-          step.say(variant.clear ? 'unlock, reads are cached again' : 'unlock, reads still go to the database')
+        (state, local, step) => {
+          endUpdate(state, local, !variant.clear)
+          step.log(variant.clear ? 'unlock, reads are cached again' : 'unlock, reads still go to the database')
           step.stop()
         },
       ],
     },
-    ...more,
+    ...otherWriters,
     {
       name: 'DATABASE',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           if (!state.commitUnderWay) return false
           state.commitUnderWay = null
           state.db++
-          step.say(`the commit lands: v${state.db}`)
+          step.log(`the commit lands: v${state.db}`)
         },
       ],
     },
@@ -140,106 +150,113 @@ const unknown = (variant, more = []) => ({
       },
     },
   ],
-  checkEnd: oldEntry,
+  checkEnd: checkStaleEntry,
 })
 
-// A transaction has changed the row and then calls invalidate; an update() has the lock and waits for the row.
-const rowLock = (variant) => ({
-  init: warm({ row: null }),
+// A possible deadlock: a transaction changes the row and then calls `invalidate`, while an `update` holds the cache's
+// lock and waits for the row.
+const rowLockModel = (variant) => ({
+  init: warmState({ row: null }),
   processes: [
     reader('R', STRONG),
-    direct(),
+    databaseReader(),
     {
       name: 'TRANSACTION',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           if (state.row) return false
           state.row = 'T'
-          step.say('changes the row')
+          step.log('changes the row')
         },
-        (state, own, step) => {
+        (state, local, step) => {
           if (variant.exclusive && state.pending?.lock) return false
-          begin(state, own, { shared: !variant.exclusive })
-          step.say('invalidate: reads go to the database')
+          beginUpdate(state, local, { shared: !variant.exclusive })
+          step.log('invalidate: reads go to the database')
         },
-        (state, own, step) => {
-          own.written = ++state.db
+        (state, local, step) => {
+          local.written = ++state.db
           state.row = null
-          step.say(`commits v${own.written}`)
+          step.log(`commits v${local.written}`)
         },
-        (state, own, step) => {
-          end(state, own)
-          step.say('end')
-          step.endWrite(own.written)
+        (state, local, step) => {
+          endUpdate(state, local)
+          step.log('end')
+          step.endWrite(local.written)
         },
       ],
     },
     {
       name: 'UPDATE',
       steps: [
-        (state, own, step) => {
+        (state, local, step) => {
           if (state.pending?.lock) return false
-          begin(state, own, {})
-          step.say('lock')
+          beginUpdate(state, local, {})
+          step.log('lock')
         },
-        (state, own, step) => {
+        (state, local, step) => {
           if (state.row) return false
-          own.written = ++state.db
-          step.say(`commits v${own.written}`)
+          local.written = ++state.db
+          step.log(`commits v${local.written}`)
         },
-        (state, own, step) => {
-          end(state, own)
-          step.say('unlock')
-          step.endWrite(own.written)
+        (state, local, step) => {
+          endUpdate(state, local)
+          step.log('unlock')
+          step.endWrite(local.written)
         },
       ],
     },
   ],
   checkEnd: (state) =>
-    state.processes.slice(2).some(({ done }) => !done) ? 'transaction and update wait for each other' : oldEntry(state),
+    state.processes.slice(2).some(({ done }) => !done)
+      ? 'transaction and update wait for each other'
+      : checkStaleEntry(state),
 })
 
 export default [
   holds('strong, value evicted alone, writer may crash', {
-    init: warm(),
-    processes: [reader('R1', STRONG), reader('R2', STRONG), direct(), update('W', { canCrash: true })],
-    faults: [evictValue, evictLoad, lockOver()],
-    checkEnd: oldEntry,
+    init: warmState(),
+    processes: [reader('R1', STRONG), reader('R2', STRONG), databaseReader(), update('W', { canCrash: true })],
+    faults: [evictValue, ticketExpires, lockExpires()],
+    checkEnd: checkStaleEntry,
   }),
   holds('strong, 2 writers', {
-    init: warm(),
-    processes: [reader('R1', STRONG), direct(), update('W1', { canCrash: true }), update('W2')],
-    faults: [evictLoad, lockOver()],
-    checkEnd: oldEntry,
+    init: warmState(),
+    processes: [reader('R1', STRONG), databaseReader(), update('W1', { canCrash: true }), update('W2')],
+    faults: [ticketExpires, lockExpires()],
+    checkEnd: checkStaleEntry,
   }),
   holds('strong, callers of one process share accepted loads', {
-    init: initial(),
-    processes: [...sharedLoad(STRONG), direct(), update('W', { canCrash: true })],
-    faults: [evictLoad, lockOver()],
-    checkEnd: oldEntry,
+    init: initialState(),
+    processes: [...sharedLoad(STRONG), databaseReader(), update('W', { canCrash: true })],
+    faults: [ticketExpires, lockExpires()],
+    checkEnd: checkStaleEntry,
   }),
   fails('control: callers share refused loads, too', ['read'], {
-    init: initial(),
-    processes: [...sharedLoad({ ...STRONG, takeAll: true }), direct(), update('W')],
-    checkEnd: oldEntry,
+    init: initialState(),
+    processes: [...sharedLoad({ ...STRONG, takeAll: true }), databaseReader(), update('W')],
+    checkEnd: checkStaleEntry,
   }),
   fails('control: the lock leaves the value, a hit does not look at the lock', ['read'], {
-    init: warm(),
-    processes: [reader('R1', STRONG), direct(), update('W', { keepValue: true })],
-    checkEnd: oldEntry,
+    init: warmState(),
+    processes: [reader('R1', STRONG), databaseReader(), update('W', { keepValue: true })],
+    checkEnd: checkStaleEntry,
   }),
-  fails('limit: lock evicted or Redis restarted empty: not strong for this write', ['read'], lost(evictState, true)),
-  holds('a write whose lock was evicted is still read-after-write', lost(evictState, false)),
-  fails('limit: lock evicted and the writer crashes: old until ttlMs', ['end'], lost(evictState, false, true)),
+  fails(
+    'limit: lock evicted or Redis restarted empty: not strong for this write',
+    ['read'],
+    lostLockModel(evictState, true),
+  ),
+  holds('a write whose lock was evicted is still read-after-write', lostLockModel(evictState, false)),
+  fails('limit: lock evicted and the writer crashes: old until ttlMs', ['end'], lostLockModel(evictState, false, true)),
   fails(
     'limit: writer frozen for longer than writeTimeoutMs: not strong for this write',
     ['read'],
-    lost(lockOver(true), true),
+    lostLockModel(lockExpires(true), true),
   ),
-  holds('a write that was frozen beyond its lock is still read-after-write', lost(lockOver(true), false)),
-  holds('commit unknown: reads go to the database until writeTimeoutMs is over', unknown({})),
-  holds('commit unknown, the next writer does not wait and does not end that', unknown({}, [update('W2')])),
-  fails('control: an error clears the lock like a success', ['read', 'end'], unknown({ clear: true })),
-  holds('invalidate in a transaction marks the key without waiting for its lock', rowLock({})),
-  fails('control: invalidate in a transaction takes the lock', ['end'], rowLock({ exclusive: true })),
+  holds('a write that was frozen beyond its lock is still read-after-write', lostLockModel(lockExpires(true), false)),
+  holds('commit unknown: reads go to the database until writeTimeoutMs is over', unknownCommitModel({})),
+  holds('commit unknown, the next writer does not wait and does not end that', unknownCommitModel({}, [update('W2')])),
+  fails('control: an error clears the lock like a success', ['read', 'end'], unknownCommitModel({ clear: true })),
+  holds('invalidate in a transaction marks the key without waiting for its lock', rowLockModel({})),
+  fails('control: invalidate in a transaction takes the lock', ['end'], rowLockModel({ exclusive: true })),
 ]

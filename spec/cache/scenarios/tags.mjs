@@ -1,7 +1,8 @@
-// Tags come from the loaded value, so they are compared with the counter of all tags from before the load.
-import { fails, holds, initial, isSameCount, oldEntry, slow, times } from '../parts.mjs'
+// Tags come from the loaded value, so a load cannot read their versions before it starts. Instead, it reads the counter
+// of all tag invalidations first, and compares its tags with that count afterwards.
+import { checkStaleEntry, fails, holds, initialState, isSameCount, repeatSteps, slow } from '../parts.mjs'
 
-const counter = (state, variant) => {
+const ensureCounter = (state, variant) => {
   state.tagCounter ??= variant.restart ? [0, 0] : [++state.series, 0]
   return state.tagCounter
 }
@@ -18,72 +19,72 @@ function onlyOthersSince(state, since, variant) {
 }
 
 function countInvalidation(state, tag, variant) {
-  const now = counter(state, variant)
-  now[1]++
-  if (variant.remembers) state.recent = { ...state.recent, [now.join('.')]: tag }
+  const currentCount = ensureCounter(state, variant)
+  currentCount[1]++
+  if (variant.remembers) state.recent = { ...state.recent, [currentCount.join('.')]: tag }
 }
 
 const tagReader = (name, variant = {}) => ({
   name,
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       step.beginRead()
-      own.entry = state.entry
-      step.say(own.entry ? `GET: v${own.entry.version}` : 'GET: miss')
+      local.entry = state.entry
+      step.log(local.entry ? `GET: v${local.entry.version}` : 'GET: miss')
     },
-    (state, own, step) => {
-      const entry = own.entry
-      delete own.entry
+    (state, local, step) => {
+      const entry = local.entry
+      delete local.entry
       if (entry && (isSameCount(entry.tag, state.tag) || (variant.nullTag && !entry.tag && !state.tag))) {
-        step.say('tag unchanged: hit')
+        step.log('tag unchanged: hit')
         return step.endRead(entry.version)
       }
-      own.counterBefore = [...counter(state, variant)]
-      step.say(`miss, counter ${own.counterBefore}`)
+      local.counterBefore = [...ensureCounter(state, variant)]
+      step.log(`miss, counter ${local.counterBefore}`)
     },
-    (state, own, step) => {
-      own.loaded = state.db
-      step.say(`database: v${own.loaded}`)
+    (state, local, step) => {
+      local.loaded = state.db
+      step.log(`database: v${local.loaded}`)
     },
-    (state, own, step) => {
+    (state, local, step) => {
       // A separate command reads the tag and the counter.
-      const now = counter(state, variant)
+      const currentCount = ensureCounter(state, variant)
       if (variant.naive) {
-        state.tag ??= [...now]
-        own.tag = state.tag
-        step.say(`tag ${own.tag}, not compared`)
+        state.tag ??= [...currentCount]
+        local.tag = state.tag
+        step.log(`tag ${local.tag}, not compared`)
         return
       }
-      if (isSameCount(now, own.counterBefore)) {
-        if (!variant.nullTag) state.tag ??= [...now]
-        own.tag = state.tag ?? null
-        step.say(`counter unchanged, tag ${own.tag}`)
+      if (isSameCount(currentCount, local.counterBefore)) {
+        if (!variant.nullTag) state.tag ??= [...currentCount]
+        local.tag = state.tag ?? null
+        step.log(`counter unchanged, tag ${local.tag}`)
         return
       }
-      if (!state.tag && onlyOthersSince(state, own.counterBefore, variant)) state.tag = [...own.counterBefore]
+      if (!state.tag && onlyOthersSince(state, local.counterBefore, variant)) state.tag = [...local.counterBefore]
       if (!state.tag) {
-        state.tag = [...now]
+        state.tag = [...currentCount]
         if (!variant.acceptMissing) {
-          step.say('tag is missing: refused')
-          return step.endRead(own.loaded)
+          step.log('tag is missing: refused')
+          return step.endRead(local.loaded)
         }
-        own.tag = state.tag
+        local.tag = state.tag
         return
       }
-      const older =
-        (now[0] === own.counterBefore[0] || variant.restart) &&
-        (state.tag[0] !== now[0] || state.tag[1] <= own.counterBefore[1])
-      if (!older) {
-        step.say(`tag ${state.tag} is newer: refused`)
-        return step.endRead(own.loaded)
+      const isTagOlderThanLoad =
+        (currentCount[0] === local.counterBefore[0] || variant.restart) &&
+        (state.tag[0] !== currentCount[0] || state.tag[1] <= local.counterBefore[1])
+      if (!isTagOlderThanLoad) {
+        step.log(`tag ${state.tag} is newer: refused`)
+        return step.endRead(local.loaded)
       }
-      own.tag = state.tag
-      step.say(`tag ${own.tag} is older`)
+      local.tag = state.tag
+      step.log(`tag ${local.tag} is older`)
     },
-    (state, own, step) => {
-      state.entry = { version: own.loaded, tag: own.tag }
-      step.say(`stores v${own.loaded} with tag ${own.tag}`)
-      step.endRead(own.loaded)
+    (state, local, step) => {
+      state.entry = { version: local.loaded, tag: local.tag }
+      step.log(`stores v${local.loaded} with tag ${local.tag}`)
+      step.endRead(local.loaded)
     },
   ],
 })
@@ -96,21 +97,24 @@ const invalidateTag = (state, variant) => {
 const tagWriter = (name, variant = {}) => ({
   name,
   steps: [
-    (state, own, step) => {
-      own.written = ++state.db
-      step.say(`commits v${own.written}`)
+    (state, local, step) => {
+      local.written = ++state.db
+      step.log(`commits v${local.written}`)
     },
-    (state, _own, step) => {
+    (state, _local, step) => {
       invalidateTag(state, variant)
-      step.say(`invalidateTag: ${state.tag}`)
+      step.log(`invalidateTag: ${state.tag}`)
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
-const tags = (variant, count = 2) => ({
-  init: initial({ tagCounter: [1, 0], tag: null, series: 1 }),
-  processes: [...['R1', 'R2', 'R3'].slice(0, count).map((name) => tagReader(name, variant)), tagWriter('W', variant)],
+const tagsModel = (variant, readerCount = 2) => ({
+  init: initialState({ tagCounter: [1, 0], tag: null, series: 1 }),
+  processes: [
+    ...['R1', 'R2', 'R3'].slice(0, readerCount).map((name) => tagReader(name, variant)),
+    tagWriter('W', variant),
+  ],
   faults: [
     {
       name: 'another tag is invalidated',
@@ -146,31 +150,31 @@ const tags = (variant, count = 2) => ({
   ],
   checkEnd: (state) =>
     state.entry && (isSameCount(state.entry.tag, state.tag) || (variant.nullTag && !state.entry.tag && !state.tag))
-      ? oldEntry(state)
+      ? checkStaleEntry(state)
       : null,
 })
 
-// Other tags change during every load. Is the value ever cached?
-const busyTags = (variant) => ({
-  init: initial({ tagCounter: [1, 0], tag: null, series: 1 }),
+// Other tags are invalidated during every load. The value must still be cached eventually.
+const busyTagsModel = (variant) => ({
+  init: initialState({ tagCounter: [1, 0], tag: null, series: 1 }),
   processes: [
     {
       name: 'R',
-      steps: times(3, [
-        (state, own, step) => {
+      steps: repeatSteps(3, [
+        (state, local, step) => {
           if (state.entry) return
-          own.counterBefore = [...state.tagCounter]
+          local.counterBefore = [...state.tagCounter]
           state.tagCounter[1]++
-          step.say('loads while another tag is invalidated')
+          step.log('loads while another tag is invalidated')
         },
-        (state, own, step) => {
+        (state, local, step) => {
           if (state.entry) return
           if (!state.tag) {
             if (!variant.leaveMissing) state.tag = [...state.tagCounter]
-            step.say('tag is missing: refused')
-          } else if (state.tag[1] <= own.counterBefore[1]) {
+            step.log('tag is missing: refused')
+          } else if (state.tag[1] <= local.counterBefore[1]) {
             state.entry = { version: 1, tag: state.tag }
-            step.say('stored')
+            step.log('stored')
           }
         },
       ]),
@@ -180,49 +184,49 @@ const busyTags = (variant) => ({
 })
 
 // Callers share a load, and the tags are read before the value is stored.
-const tagFlight = (variant) => ({
-  init: initial({ tagCounter: [1, 0], tag: [1, 0], series: 1 }),
+const tagFlightModel = (variant) => ({
+  init: initialState({ tagCounter: [1, 0], tag: [1, 0], series: 1 }),
   processes: [
     {
       name: 'LEADER',
       steps: [
-        (state, own, step) => {
+        (state, local, step) => {
           step.beginRead()
-          own.counterBefore = [...state.tagCounter]
+          local.counterBefore = [...state.tagCounter]
           state.flight = 'open'
-          step.say('may load, flight open')
+          step.log('may load, flight open')
         },
-        (state, own, step) => {
-          own.loaded = state.db
+        (state, local, step) => {
+          local.loaded = state.db
           if (!variant.closeLate) state.flight = 'closed'
-          step.say(`database: v${own.loaded}`)
+          step.log(`database: v${local.loaded}`)
         },
-        (state, own, step) => {
-          own.accepted = isSameCount(state.tagCounter, own.counterBefore)
-          step.say(own.accepted ? 'tags unchanged' : 'tags changed')
+        (state, local, step) => {
+          local.accepted = isSameCount(state.tagCounter, local.counterBefore)
+          step.log(local.accepted ? 'tags unchanged' : 'tags changed')
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.flight = 'closed'
-          step.say('flight closed')
+          step.log('flight closed')
         },
-        (state, own, step) => {
-          state.flight = { version: own.loaded, accepted: own.accepted }
-          step.say('stores')
-          step.endRead(own.loaded)
+        (state, local, step) => {
+          state.flight = { version: local.loaded, accepted: local.accepted }
+          step.log('stores')
+          step.endRead(local.loaded)
         },
       ],
     },
     {
       name: 'JOINER',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           step.beginRead()
           if (state.flight !== 'open') return step.stop()
-          step.say('joins the flight')
+          step.log('joins the flight')
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           if (!state.flight?.version) return false
-          step.say('flight ends')
+          step.log('flight ends')
           step.endRead(state.flight.accepted ? state.flight.version : state.db)
         },
       ],
@@ -232,27 +236,27 @@ const tagFlight = (variant) => ({
 })
 
 export default [
-  holds('tags known after the load, eviction of tag and counter', tags({})),
+  holds('tags known after the load, eviction of tag and counter', tagsModel({})),
   slow(
     holds('tags known after the load, 3 readers', {
-      ...tags({}, 3),
-      faults: tags({})
+      ...tagsModel({}, 3),
+      faults: tagsModel({})
         .faults.slice(2)
         .map((fault) => ({ ...fault, times: 1 })),
     }),
   ),
-  holds('a missing tag starts before the load if only other tags were invalidated', tags({ remembers: true })),
+  holds('a missing tag starts before the load if only other tags were invalidated', tagsModel({ remembers: true })),
   fails(
     'control: a forgotten invalidation counts as one of another tag',
     ['read', 'end'],
-    tags({ remembers: true, trustForgotten: true }),
+    tagsModel({ remembers: true, trustForgotten: true }),
   ),
-  fails('control: versions are not compared with those before the load', ['read', 'end'], tags({ naive: true })),
-  fails('control: a missing tag is accepted', ['read', 'end'], tags({ acceptMissing: true })),
-  fails('control: an evicted counter starts at 0 again', ['end'], tags({ restart: true })),
-  fails('control: a missing tag is stored as "none"', ['read', 'end'], tags({ nullTag: true })),
-  holds('busy tags: a refused load creates the missing tag, the next one is cached', busyTags({})),
-  fails('control: a refused load leaves the tag missing', ['end'], busyTags({ leaveMissing: true })),
-  holds('a flight closes before the tags are read', tagFlight({})),
-  fails('control: a flight closes only before the value is stored', ['read'], tagFlight({ closeLate: true })),
+  fails('control: versions are not compared with those before the load', ['read', 'end'], tagsModel({ naive: true })),
+  fails('control: a missing tag is accepted', ['read', 'end'], tagsModel({ acceptMissing: true })),
+  fails('control: an evicted counter starts at 0 again', ['end'], tagsModel({ restart: true })),
+  fails('control: a missing tag is stored as "none"', ['read', 'end'], tagsModel({ nullTag: true })),
+  holds('busy tags: a refused load creates the missing tag, the next one is cached', busyTagsModel({})),
+  fails('control: a refused load leaves the tag missing', ['end'], busyTagsModel({ leaveMissing: true })),
+  holds('a flight closes before the tags are read', tagFlightModel({})),
+  fails('control: a flight closes only before the value is stored', ['read'], tagFlightModel({ closeLate: true })),
 ]

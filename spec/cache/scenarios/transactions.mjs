@@ -1,5 +1,6 @@
-// `cache.transaction` invalidates after the commit, also if its outcome is unknown.
-import { evictState, fails, holds, oldEntry, reader, warm } from '../parts.mjs'
+// A reader could cache the old row again between an invalidation and the commit. So `cache.transaction` invalidates
+// after the commit, even if the commit's outcome is unknown.
+import { checkStaleEntry, evictState, fails, holds, reader, warmState } from '../parts.mjs'
 
 const transaction = (variant = {}) => ({
   name: 'T',
@@ -7,70 +8,71 @@ const transaction = (variant = {}) => ({
   steps: [
     ...(variant.early
       ? [
-          (state, _own, step) => {
+          (state, _local, step) => {
             state.entry = null
             state.pending = null
-            step.say('invalidates before the commit')
+            step.log('invalidates before the commit')
           },
         ]
       : []),
-    (state, own, step) => {
-      own.written = ++state.db
-      step.say(`commits v${own.written}`)
+    (state, local, step) => {
+      local.written = ++state.db
+      step.log(`commits v${local.written}`)
     },
     ...(variant.nested
       ? [
-          (state, own, step) => {
+          (state, local, step) => {
             if (variant.nested === 'each') {
               state.entry = null
               state.pending = null
             }
-            step.say('inner call returns')
-            step.promise(own.written)
+            step.log('inner call returns')
+            step.promise(local.written)
           },
-          (_state, _own, step) => {
-            step.say('the outer one works on')
+          (_state, _local, step) => {
+            step.log('the outer one works on')
           },
         ]
       : []),
     ...(variant.early
       ? []
       : [
-          (state, _own, step) => {
+          (state, _local, step) => {
             state.entry = null
             state.pending = null
-            step.say('invalidates after the commit')
+            step.log('invalidates after the commit')
           },
         ]),
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
-const lateCommit = (variant) => ({
-  init: warm({ commitUnderWay: null }),
+// The connection breaks during COMMIT, so the commit can take effect after the first invalidation.
+const lateCommitModel = (variant) => ({
+  init: warmState({ commitUnderWay: null }),
   processes: [
     reader('R1'),
     reader('R2'),
     {
       name: 'T',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.commitUnderWay = 'sent'
-          step.say('COMMIT sent, connection lost')
+          step.log('COMMIT sent, connection lost')
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.entry = null
           state.pending = null
-          step.say('invalidates')
+          step.log('invalidates')
         },
         ...(variant.once
           ? []
           : [
-              (state, _own, step) => {
+              (state, _local, step) => {
                 if (state.commitUnderWay && !variant.slow) return false
                 state.entry = null
                 state.pending = null
-                step.say('invalidates once more, 10 s later')
+                step.log('invalidates once more, 10 s later')
               },
             ]),
       ],
@@ -78,41 +80,41 @@ const lateCommit = (variant) => ({
     {
       name: 'DATABASE',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           if (!state.commitUnderWay) return false
           state.commitUnderWay = null
           state.db++
-          step.say(`the commit lands: v${state.db}`)
+          step.log(`the commit lands: v${state.db}`)
         },
       ],
     },
   ],
-  checkEnd: oldEntry,
+  checkEnd: checkStaleEntry,
 })
 
 export default [
   holds('invalidation after the commit, readers at any time', {
-    init: warm(),
+    init: warmState(),
     processes: [reader('R1'), reader('R2'), reader('R3'), transaction()],
     faults: [evictState],
-    checkEnd: oldEntry,
+    checkEnd: checkStaleEntry,
   }),
   fails('control: invalidation inside the transaction', ['read', 'end'], {
-    init: warm(),
+    init: warmState(),
     processes: [reader('R1'), reader('R2'), transaction({ early: true })],
-    checkEnd: oldEntry,
+    checkEnd: checkStaleEntry,
   }),
   holds('nested call with a transaction of its own: each call invalidates when it ends', {
-    init: warm(),
+    init: warmState(),
     processes: [reader('R1'), reader('R2'), transaction({ nested: 'each' })],
-    checkEnd: oldEntry,
+    checkEnd: checkStaleEntry,
   }),
   fails('control: only the outermost call invalidates', ['read'], {
-    init: warm(),
+    init: warmState(),
     processes: [reader('R1'), reader('R2'), transaction({ nested: 'outermost' })],
-    checkEnd: oldEntry,
+    checkEnd: checkStaleEntry,
   }),
-  holds('commit unknown, lands within 10 s', lateCommit({})),
-  fails('control: invalidated only once', ['end'], lateCommit({ once: true })),
-  fails('limit: commit lands after more than 10 s: old until ttlMs', ['end'], lateCommit({ slow: true })),
+  holds('commit unknown, lands within 10 s', lateCommitModel({})),
+  fails('control: invalidated only once', ['end'], lateCommitModel({ once: true })),
+  fails('limit: commit lands after more than 10 s: old until ttlMs', ['end'], lateCommitModel({ slow: true })),
 ]

@@ -1,48 +1,48 @@
 // Write-behind adds values to a journal, from which one process at a time saves them.
-import { evictState, evictValue, fails, holds, oldEntry, warm } from '../parts.mjs'
+import { checkStaleEntry, evictState, evictValue, fails, holds, warmState } from '../parts.mjs'
 
 // `journal` has the unsaved entries of one key, and `db` is the version in the real row.
 const journalReader = (name, variant = {}) => ({
   name,
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       step.beginRead()
       if (state.entry) {
-        step.say('hit')
+        step.log('hit')
         return step.endRead(state.entry.version)
       }
       if (!state.pending) {
-        own.token = ++state.lastToken
-        state.pending = { ticket: own.token }
+        local.token = ++state.lastToken
+        state.pending = { ticket: local.token }
       }
-      step.say('miss')
+      step.log('miss')
     },
-    (state, own, step) => {
+    (state, local, step) => {
       if (variant.order === 'row first') {
-        own.row = state.db
-        step.say(`row: v${own.row}`)
+        local.row = state.db
+        step.log(`row: v${local.row}`)
       } else if (variant.order !== 'row only') {
-        own.loaded = state.journal.at(-1)?.version
-        step.say(`journal: ${own.loaded ? `v${own.loaded}` : 'nothing'}`)
+        local.loaded = state.journal.at(-1)?.version
+        step.log(`journal: ${local.loaded ? `v${local.loaded}` : 'nothing'}`)
       }
     },
-    (state, own, step) => {
+    (state, local, step) => {
       if (variant.order === 'row first') {
-        own.loaded = state.journal.at(-1)?.version ?? own.row
-        step.say(`journal, then v${own.loaded}`)
+        local.loaded = state.journal.at(-1)?.version ?? local.row
+        step.log(`journal, then v${local.loaded}`)
       } else {
-        own.loaded ??= state.db
-        step.say(`v${own.loaded}`)
+        local.loaded ??= state.db
+        step.log(`v${local.loaded}`)
       }
     },
-    (state, own, step) => {
-      const accepted = own.token && state.pending?.ticket === own.token
+    (state, local, step) => {
+      const accepted = local.token && state.pending?.ticket === local.token
       if (accepted) {
-        state.entry = { version: own.loaded }
+        state.entry = { version: local.loaded }
         state.pending = null
       }
-      step.say(accepted ? 'stores' : 'not stored')
-      step.endRead(own.loaded)
+      step.log(accepted ? 'stores' : 'not stored')
+      step.endRead(local.loaded)
     },
   ],
 })
@@ -50,48 +50,48 @@ const journalReader = (name, variant = {}) => ({
 const enqueue = (name, variant = {}) => ({
   name,
   steps: [
-    (state, own, step) => {
-      own.written = ++state.last
-      state.journal.push({ version: own.written })
-      step.say(`adds v${own.written} to the journal`)
+    (state, local, step) => {
+      local.written = ++state.last
+      state.journal.push({ version: local.written })
+      step.log(`adds v${local.written} to the journal`)
     },
-    (state, own, step) => {
-      state.entry = variant.put && state.entry ? { version: own.written } : null
+    (state, local, step) => {
+      state.entry = variant.put && state.entry ? { version: local.written } : null
       state.pending = null
-      step.say(variant.put ? `caches v${own.written}` : 'invalidate')
+      step.log(variant.put ? `caches v${local.written}` : 'invalidate')
     },
-    (_state, own, step) => step.endWrite(own.written),
+    (_state, local, step) => step.endWrite(local.written),
   ],
 })
 
 const saver = (name, variant = {}) => ({
   name,
   steps: [
-    (state, own, step) => {
+    (state, local, step) => {
       if (!state.journal.length) return false
       if (!variant.outside) {
         if (state.saver) return false
         state.saver = name
       }
-      own.batch = state.journal.map((item) => item.version)
-      step.say(`reads ${own.batch.map((version) => `v${version}`)}`)
+      local.batch = state.journal.map((item) => item.version)
+      step.log(`reads ${local.batch.map((version) => `v${version}`)}`)
     },
-    (state, own, step) => {
+    (state, local, step) => {
       if (!variant.outside && state.saver !== name) {
-        step.say('the database has ended its transaction')
+        step.log('the database has ended its transaction')
       } else {
-        state.db = own.batch.at(-1)
-        state.journal = state.journal.filter((item) => !own.batch.includes(item.version))
+        state.db = local.batch.at(-1)
+        state.journal = state.journal.filter((item) => !local.batch.includes(item.version))
         if (!variant.outside) state.saver = null
-        step.say(`saves v${state.db}, deletes the entries`)
+        step.log(`saves v${state.db}, deletes the entries`)
       }
-      delete own.batch
+      delete local.batch
       step.goto(0)
     },
   ],
 })
 
-const frozen = {
+const idleTransactionTimeout = {
   name: 'the database ends an idle transaction',
   times: 1,
   act: (state) => {
@@ -100,34 +100,34 @@ const frozen = {
   },
 }
 
-const writeBehind = (reading, writing, saving) => ({
-  init: warm({ journal: [], last: 1, saver: null }),
+const writeBehindModel = (readerVariant, writerVariant, saverVariant) => ({
+  init: warmState({ journal: [], last: 1, saver: null }),
   processes: [
-    journalReader('R1', reading),
-    enqueue('S1', writing),
-    enqueue('S2', writing),
-    saver('F1', saving),
-    saver('F2', saving),
+    journalReader('R1', readerVariant),
+    enqueue('S1', writerVariant),
+    enqueue('S2', writerVariant),
+    saver('F1', saverVariant),
+    saver('F2', saverVariant),
   ],
-  faults: [evictValue, evictState, frozen],
+  faults: [evictValue, evictState, idleTransactionTimeout],
   checkEnd: (state) =>
     state.journal.length
       ? 'unsaved entries'
       : state.db !== state.last
         ? `database ends at v${state.db}, the last write was v${state.last}`
-        : oldEntry(state),
+        : checkStaleEntry(state),
 })
 
 // Entries 1 and 2 belong to different keys; 1 gets its number first and is committed last.
-const numbers = (variant) => ({
+const entryNumbersModel = (variant) => ({
   init: () => ({ db: 0, journal: [0, 0], position: 0, saved: [] }),
   processes: [
     ...[1, 2].map((number) => ({
       name: `S${number}`,
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.journal[number - 1] = 1
-          step.say(`commits entry ${number}`)
+          step.log(`commits entry ${number}`)
           step.stop()
         },
       ],
@@ -135,7 +135,7 @@ const numbers = (variant) => ({
     {
       name: 'F',
       steps: [
-        (state, _own, step) => {
+        (state, _local, step) => {
           const ids = [1, 2].filter(
             (number) => state.journal[number - 1] && (!variant.position || number > state.position),
           )
@@ -145,7 +145,7 @@ const numbers = (variant) => ({
             if (!variant.position) state.journal[number - 1] = 0
           }
           state.position = Math.max(...ids)
-          step.say(`saves ${ids}`)
+          step.log(`saves ${ids}`)
           step.goto(0)
         },
       ],
@@ -155,52 +155,52 @@ const numbers = (variant) => ({
 })
 
 // Two sets of one key. The one with the lower number is committed last, while the other is being saved.
-const order = (variant) => ({
-  init: warm({ entry: null, journal: [], lastNumber: 0, saver: null }),
+const commitOrderModel = (variant) => ({
+  init: warmState({ entry: null, journal: [], lastNumber: 0, saver: null }),
   processes: [
     journalReader('R'),
     ...['S1', 'S2'].map((name) => ({
       name,
       steps: [
-        (state, own, step) => {
+        (state, local, step) => {
           if (variant.lock) {
             if (state.lock) return false
             state.lock = name
           }
-          own.number = ++state.lastNumber
-          step.say(`takes number ${own.number}`)
+          local.number = ++state.lastNumber
+          step.log(`takes number ${local.number}`)
         },
-        (state, own, step) => {
-          state.journal.push({ version: own.number + 1, number: own.number })
+        (state, local, step) => {
+          state.journal.push({ version: local.number + 1, number: local.number })
           state.journal.sort((a, b) => a.number - b.number)
           delete state.lock
-          step.say(`commits entry ${own.number}`)
+          step.log(`commits entry ${local.number}`)
         },
-        (state, _own, step) => {
+        (state, _local, step) => {
           state.entry = null
           state.pending = null
-          step.say('invalidate')
+          step.log('invalidate')
           step.stop()
         },
       ],
     })),
     saver('F'),
   ],
-  checkEnd: oldEntry,
+  checkEnd: checkStaleEntry,
 })
 
 export default [
-  holds('journal first, then the row; 2 savers, one of them frozen', writeBehind({}, {}, {})),
-  fails('control: reads ask only for the row', ['read', 'end'], writeBehind({ order: 'row only' }, {}, {})),
-  fails('control: the row first, then the journal', ['read', 'end'], writeBehind({ order: 'row first' }, {}, {})),
-  fails('control: set puts its value into the cache', ['read', 'end'], writeBehind({}, { put: true }, {})),
+  holds('journal first, then the row; 2 savers, one of them frozen', writeBehindModel({}, {}, {})),
+  fails('control: reads ask only for the row', ['read', 'end'], writeBehindModel({ order: 'row only' }, {}, {})),
+  fails('control: the row first, then the journal', ['read', 'end'], writeBehindModel({ order: 'row first' }, {}, {})),
+  fails('control: set puts its value into the cache', ['read', 'end'], writeBehindModel({}, { put: true }, {})),
   fails(
     'control: entries are read before the transaction that saves them',
     ['read', 'end'],
-    writeBehind({}, {}, { outside: true }),
+    writeBehindModel({}, {}, { outside: true }),
   ),
-  holds('saved entries are deleted', numbers({})),
-  fails('control: only the number of the last saved entry is kept', ['end'], numbers({ position: true })),
-  holds('a lock for each key: the order of numbers is the order of commits', order({ lock: true })),
-  fails('control: no lock', ['end'], order({})),
+  holds('saved entries are deleted', entryNumbersModel({})),
+  fails('control: only the number of the last saved entry is kept', ['end'], entryNumbersModel({ position: true })),
+  holds('a lock for each key: the order of numbers is the order of commits', commitOrderModel({ lock: true })),
+  fails('control: no lock', ['end'], commitOrderModel({})),
 ]
