@@ -46,6 +46,7 @@ async function installLeaseTables(table: string): Promise<number> {
 }
 
 describe('lease tables in MySQL', () => {
+  // The stores start together on separate pools, and nothing forces their order.
   it('a concurrent first installation by several stores is not reported as a repair', async () => {
     const table = uniqueName('leases')
 

@@ -39,6 +39,7 @@ export function defineFenceTests(fixture: MongodbFixture): void {
     const fence = mongodbFence(fixture.db, { collection: uniqueName() })
     await fixture.db.createCollection('registers')
 
+    // The transactions start together, and nothing forces their order.
     await Promise.all(Array.from({ length: 6 }, () => fence.transaction(makeGrant(uniqueName(), 1))))
   })
 
@@ -149,6 +150,7 @@ export function defineFenceTests(fixture: MongodbFixture): void {
       return waitUntil('sixteen open transactions', () => openCount === STRIPE_COUNT)
     }
 
+    // No transaction commits before all are open, so this finishes only if none has to wait for another.
     await Promise.all(Array.from({ length: STRIPE_COUNT }, () => fence.transaction(grant, waitUntilAllAreOpen)))
   })
 

@@ -22,6 +22,7 @@ it('twelve concurrent Mongoose transactions with the same key all get the result
       onceInTransaction(session, records, { key: 'k', fingerprint: 'f' }, () => ++runs),
     )
 
+  // The transactions start together, and nothing forces their order.
   const results = await Promise.all(Array.from({ length: 12 }, pay))
 
   expect(results).toEqual(Array(12).fill(1))

@@ -46,6 +46,7 @@ async function startFollower(pool = createPool()) {
 
 it('mysqlChanges delivers inserts, updates and deletes to several caches that start concurrently', async () => {
   const pool = await resetDatabase()
+  // The followers race to install the change log, in no forced order. The writes come after all have started.
   const followers = await Promise.all(range(3).map(() => startFollower()))
 
   await pool.query(

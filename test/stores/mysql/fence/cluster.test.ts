@@ -137,6 +137,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
       await runOnLaggingNode(oldGrant).then(() => runOnLaggingNode(oldGrant))
       await runOnOtherNode(makeGrant(uniqueName(), 'opens a connection'))
 
+      // The next holder commits on node 1. The old holder then writes on node 0, which still applies a large update.
       await delayReplicationFrom(1)
       await runOnOtherNode(nextGrant, appendHistory(nextGrant))
       await expectRejection(runOnLaggingNode(oldGrant, appendHistory(oldGrant)))
@@ -148,6 +149,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
       const runFenced = await connectToNode(0)
       const grant = makeGrant(uniqueName(), 'a')
 
+      // In each round, four transactions start together, and nothing forces their order.
       for (const _round of ['raises the token', 'repeats it']) {
         await Promise.all(range(4).map(() => runFenced(grant, appendHistory(grant))))
       }
@@ -201,6 +203,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     const runners = [viaTransaction(0), viaTransaction(1)]
     const grant = makeGrant(uniqueName(), 'a')
 
+    // Nothing forces the order, so the number of conflicts varies.
     const outcomes = await Promise.allSettled(range(12).map((i) => runners[i % 2]?.(grant, appendHistory(grant))))
 
     const errors = outcomes.flatMap((outcome) => (outcome.status === 'rejected' ? [outcome.reason] : []))

@@ -114,6 +114,7 @@ describe('mysql records', () => {
     const pools = Array.from({ length: 10 }, () => server.pool({ connectionLimit: 1 }))
     const clients = pools.map((clientPool) => mysqlRecords(clientPool, { database: 'to be made', table: 'r' }))
 
+    // Nothing forces the order of the clients, so any of them may get the run.
     const responses = await Promise.all(clients.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
 
     expect(responses.filter(({ is }) => is === 'run')).toHaveLength(1)

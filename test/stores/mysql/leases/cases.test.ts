@@ -174,6 +174,7 @@ describe('acquire', () => {
     await leases.close()
   })
 
+  // Nothing forces the order of the six clients, so each tries all keys twelve times.
   it('clients that compete for new keys get no deadlock and no two holders, at either common isolation level', async () => {
     for (const level of ['REPEATABLE READ', 'READ COMMITTED']) {
       const pool = createPoolWithSetup(`SET SESSION TRANSACTION ISOLATION LEVEL ${level}`, { connectionLimit: 12 })

@@ -159,6 +159,7 @@ describe.skipIf(isMysql)('the fast path', () => {
     const [lockedKey = ''] = keys
     const lock = await lockRow(fixture.sharedPool, lockedKey)
 
+    // The acquires start together, which puts them in one batch. The row stays locked until the other two are granted.
     const [blockedAcquire, ...otherAcquires] = keys.map((key) =>
       store.acquire(makeAcquireRequest(key, 'a', { holder: 'one' }), { timeoutMs: 60_000 }),
     )

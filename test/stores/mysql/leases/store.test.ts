@@ -596,6 +596,7 @@ describe('batches', () => {
     const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
     expect(renewals.map(({ is }) => is)).toEqual(['unknown', ...otherKeys.map(() => 'renewed')])
 
+    // This release starts first, and its row stays locked until all other releases have finished.
     const blockedRelease = store.release(makeGrant(lockedKey, 'a'))
     for (const response of await Promise.all(otherKeys.map((key) => store.release(makeGrant(key, 'a'))))) {
       expect(response.is).toBe('released')
