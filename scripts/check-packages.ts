@@ -57,8 +57,8 @@ const IMPORTED_PACKAGES = [
   ...withVersionsFrom(clients, ['@kubernetes/client-node', '@types/better-sqlite3', '@types/node']),
 ]
 
-const JEST = ['jest@30.5.2', 'ts-jest@29.4.15', 'typescript@5.9.3']
-const NEWEST_NODE = 'node@26.10.0'
+const JEST = ['jest@30.5.2', 'ts-jest@29.4.16', 'typescript@5.9.3']
+const NEWEST_NODE = 'node@26.15.1'
 const NEWEST_NPM = 'npm@12.2.3'
 const TRACER = join(clients, 'oldest/node_modules/@vercel/nft')
 const BUN = 'bun@1.5.0'
