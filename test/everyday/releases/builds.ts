@@ -8,7 +8,7 @@ import { ROOT } from '../../runner/projects.js'
 /** The commits of the latest release and, because users can skip releases, of the oldest in this major version. */
 export const RELEASES: Readonly<Record<string, string>> = {
   '1.0.0': '2be74211423c13cc61d71eb181788151896e56e6',
-  '1.9.0': '7d4c887479d543b28932b2a7498d031cdc9c1d53',
+  '1.9.1': 'b68a0f7dde52f5e24d5ebc0bee77515e9a434ac0',
 }
 
 /** The module that opens each lease store. Every build has a copy, which imports that build. */
