@@ -91,14 +91,7 @@ export interface StoreReading {
 }
 
 export type CacheCounter =
-  | 'memoryHits'
-  | 'hits'
-  | 'staleHits'
-  | 'misses'
-  | 'loads'
-  | 'loadMs'
-  | 'failedLoads'
-  | 'discardedLoads'
+  'memoryHits' | 'hits' | 'staleHits' | 'misses' | 'loads' | 'loadMs' | 'failedLoads' | 'discardedLoads'
 
 export interface MetricSource {
   readings(): Iterable<MetricReading>

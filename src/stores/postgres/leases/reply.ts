@@ -15,9 +15,7 @@ import { type HolderRow, withHolders } from '../../shared/sql/shared-holders.js'
 
 /** The replies of `acquire_one` (sql/acquire-one.ts). `replaced` is one of the codes in `RESULT_CODE.replaced`. */
 type AcquireFields =
-  | GrantFields
-  | RefusalFields
-  | readonly [code: typeof RESULT_CODE.locked | typeof RESULT_CODE.noTokenLeft]
+  GrantFields | RefusalFields | readonly [code: typeof RESULT_CODE.locked | typeof RESULT_CODE.noTokenLeft]
 type GrantFields = readonly [code: typeof RESULT_CODE.ok, token: number, replaced: number]
 type RefusalFields = readonly [code: number, holder: string, token: number, remainingMs: number, replaced: number]
 

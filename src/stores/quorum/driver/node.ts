@@ -11,8 +11,7 @@ import { blameConnection, getTimeoutReason } from '../../../core/store-call.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
 
 export type NodeReply<T> =
-  | { readonly is: 'answer'; readonly answer: T }
-  | { readonly is: 'failed'; readonly error: HoldfastError }
+  { readonly is: 'answer'; readonly answer: T } | { readonly is: 'failed'; readonly error: HoldfastError }
 
 export interface ReplyListener<T> {
   /** Called once within the time limit, with the answer, an error or a timeout. */

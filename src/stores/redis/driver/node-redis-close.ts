@@ -3,8 +3,7 @@ import { systemClock } from '../../../core/clock.js'
 
 /** Version 5 renamed `disconnect` to `destroy`. */
 export type ClosableConnection =
-  | { destroy(): unknown }
-  | { readonly isOpen: boolean; disconnect(): Promise<unknown>; quit(): Promise<unknown> }
+  { destroy(): unknown } | { readonly isOpen: boolean; disconnect(): Promise<unknown>; quit(): Promise<unknown> }
 
 /** Closes a connection without waiting for replies. Does nothing if it is closed already. */
 export function destroy(connection: ClosableConnection): void {
