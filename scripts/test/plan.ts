@@ -5,7 +5,7 @@ import { type Size, SOAK_PARTS, soakPartOf } from '../../test/runner/sizes.js'
 import { QUICK, STEPS } from './steps.js'
 import { VERSIONS } from './versions.js'
 
-export const USAGE = `npm test                  build, linter, most unit tests, and every store and the SQL fences on real servers
+export const USAGE = `npm test                  build, linter, source types, most unit tests, and all stores and the SQL fences on real servers
 npm test -- --full        everything but the soak
 npm test -- --rest        what --full adds to npm test
 npm test -- --soak NAME   one part of the soak
@@ -16,9 +16,9 @@ npm test -- --record      also writes the times by which test files are ordered`
 
 /** Printed after the default run. */
 export const LEFT_OUT = `This was the short run. It left out:
-  the type check, the isolated unit tests, and on real servers the other conformance cases, the features and the command
+  the isolated unit tests, and on real servers the other conformance cases, the features and the command
     to run them, before a pull request: .ci/run default
-  the other clients, ORMs, topologies, fault tests, simulations, examples and packages
+  the other clients, ORMs, topologies, fault tests, simulations, examples, packages and the types of tests
     to run all of the above: npm test -- --full`
 
 const FLAGS = ['--full', '--rest', '--soak', '--built', '--record']

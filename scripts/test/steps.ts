@@ -151,7 +151,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
       {
         name: 'source-types',
         about: 'types of the library and the page',
-        size: 'full',
+        size: 'default',
         ...checksTypes('tsconfig.build.json', 'page'),
       },
     ],

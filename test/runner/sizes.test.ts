@@ -29,8 +29,10 @@ it('every file that reads HOLDFAST_SOAK belongs to a part of the soak', () => {
   expect(soakFiles.filter((file) => soakPartOf(file) === undefined)).toEqual([])
 })
 
-it('npm test builds, lints, and runs the unit tests, the stores and the SQL fences', () => {
-  expect([...planOf([]).keys()].sort()).toEqual(['build', 'lint', 'servers', 'sql-fences', 'stores-quick', 'unit'])
+it("npm test builds, lints, checks the source's types, and runs the unit tests, the stores and the SQL fences", () => {
+  const steps = [...planOf([]).keys()].sort()
+
+  expect(steps).toEqual(['build', 'lint', 'servers', 'source-types', 'sql-fences', 'stores-quick', 'unit'])
 })
 
 it('the conformance cases of npm test check exclusion, tokens and expiry even on a store without optional features', () => {
