@@ -16,7 +16,7 @@ npm test -- --record      also writes the times by which test files are ordered`
 
 /** Printed after the default run. */
 export const LEFT_OUT = `This was the short run. It left out:
-  the isolated unit tests, and on real servers the other conformance cases, the features and the command
+  the isolated unit tests, and on real servers the other conformance cases, the features and the CLI
     to run them, before a pull request: .ci/run default
   the other clients, ORMs, topologies, fault tests, simulations, examples, packages and the types of tests
     to run all of the above: npm test -- --full`
