@@ -1,7 +1,7 @@
 // Real Redis servers for the tests, on free ports, as child processes: one server, a primary with a replica and three
 // sentinels, or a Cluster of three primaries.
 import { execFile } from 'node:child_process'
-import { writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { Redis } from 'ioredis5' // sends no commands of its own, so that tests can count commands
@@ -66,8 +66,18 @@ export const hasReplicationInfo = async ({ port }: { port: number }, text: strin
 export const isRedis6 = async () =>
   !usesValkey && (await run(programPath('redis-server'), ['--version'])).stdout.includes(' v=6.')
 
-const waitForPromotion = ({ port }: RedisServer) =>
-  waitUntil('the promotion', async () => (await tryRedisCli(port, 'role')).startsWith('master'), FAILOVER_TIMEOUT_MS)
+/** Rejects with the end of the replica's log, which says why it was not promoted. */
+async function waitForPromotion({ port, folder }: RedisServer): Promise<void> {
+  const isPrimary = async () => (await tryRedisCli(port, 'role')).startsWith('master')
+  try {
+    await waitUntil('the promotion', isPrimary, FAILOVER_TIMEOUT_MS)
+  } catch (cause) {
+    const logLines = readFileSync(join(folder, 'log'), 'utf8').split('\n')
+    // The replica logs every attempt to reconnect to its old primary.
+    const otherLines = logLines.filter((line) => !/to (MASTER|PRIMARY)|sync started|for SYNC/.test(line))
+    throw new Error(`the replica was not promoted (${String(cause)}):\n${otherLines.slice(-20).join('\n')}`, { cause })
+  }
+}
 
 let usesValkey = false
 
@@ -176,6 +186,9 @@ async function setNodeTimeout(nodes: readonly RedisServer[], ms: number): Promis
   await Promise.all(nodes.map(({ port }) => tryRedisCli(port, 'config', 'set', 'cluster-node-timeout', String(ms))))
 }
 
+const countKnownReplicas = async ({ port }: RedisServer) =>
+  (await tryRedisCli(port, 'cluster', 'nodes')).split('\n').filter((line) => line.includes('slave')).length
+
 /** Three primaries (`nodes`) that share the slots, optionally with one replica each. */
 export class RedisCluster {
   readonly nodes: readonly RedisServer[]
@@ -187,11 +200,11 @@ export class RedisCluster {
   }
 
   static async start({ replicas = false } = {}): Promise<RedisCluster> {
+    const args = ['--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf', '--cluster-node-timeout', '2000']
+    // By default, a replica would stop trying to take over about 30 seconds after it lost its primary.
+    const retryForeverArgs = ['--cluster-replica-validity-factor', '0']
     const nodes: RedisServer[] = []
-    for (let i = 0; i < (replicas ? 6 : 3); i++) {
-      const args = ['--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf', '--cluster-node-timeout', '2000']
-      nodes.push(await RedisServer.start(...args))
-    }
+    for (let i = 0; i < (replicas ? 6 : 3); i++) nodes.push(await RedisServer.start(...args, ...retryForeverArgs))
 
     const hosts = nodes.map(({ port }) => `${HOST}:${port}`)
     await run(programPath('redis-cli'), [
@@ -211,6 +224,10 @@ export class RedisCluster {
       await waitUntil('the replicas', async () =>
         (await tryRedisCli(port, 'info', 'replication')).includes('master_link_status:up'),
       )
+    }
+    // Nodes learn of the replicas by gossip, and a primary does not vote for a replica that it does not know.
+    for (const node of nodes) {
+      await waitUntil('the gossip', async () => (await countKnownReplicas(node)) === cluster.replicas.length)
     }
     await setNodeTimeout(nodes, MAX_UNRESPONSIVE_MS)
     return cluster
