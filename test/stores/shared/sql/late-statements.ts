@@ -114,7 +114,7 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     },
   })
 
-  /** Uses the Kysely of the root package, which is older than that of test/clients/orms. */
+  /** Uses the root package's Kysely, which stays on 0.28.19, because 0.28.21 rejects a write after the rollback. */
   const olderKyselyRunner = (): FencedRunner => ({
     runFenced(grant, work) {
       const pool = Object(subject.pool())
