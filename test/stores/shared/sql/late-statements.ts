@@ -114,7 +114,7 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     },
   })
 
-  /** Uses the root package's Kysely, which stays on 0.28.19, because 0.28.21 rejects a write after the rollback. */
+  /** Uses the root package's Kysely, which stays on 0.28.19, because 0.28.21 rejects writes during a rollback. */
   const olderKyselyRunner = (): FencedRunner => ({
     runFenced(grant, work) {
       const pool = Object(subject.pool())
