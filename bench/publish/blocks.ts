@@ -35,9 +35,10 @@ function describeMachines(results: readonly Result[]): string | undefined {
   const [largestGroup, ...others] = groups.map(([hardware, group]) => {
     const days = group.map(({ when }) => when.slice(0, 10)).sort()
     const dates = days[0] === days.at(-1) ? `on ${days[0]}` : `from ${days[0]} to ${days.at(-1)}`
-    return { benches: group.map(({ bench }) => `\`${bench}\``).join(' and '), place: `${dates}, with ${hardware}` }
+    const names = group.map(({ bench }) => `\`${bench}\``)
+    return { benches: new Intl.ListFormat('en-GB').format(names), place: `${dates}, with ${hardware}` }
   })
-  const exceptions = others.map(({ benches, place }) => ` The benchmarks named ${benches} ran ${place}.`)
+  const exceptions = others.map(({ benches, place }) => ` The results of ${benches} were measured ${place}.`)
   return largestGroup && `Measured ${largestGroup.place}.${exceptions.join('')}`
 }
 
