@@ -1,4 +1,4 @@
-// After a warning about a failing store, tells the reader of the log that the outage is over.
+// After a warning about a failing store, tells the reader of the log that the store has recovered.
 //
 // One successful call does not prove that, so the notice waits until no call has failed for a while. It only observes
 // the calls of its owner, and makes none of its own.

@@ -40,7 +40,7 @@ export function queriesWithoutRetry(client: QuerySender, clock: Clock): CreateQu
     // For an unprepared query, the driver first asks for the parameters' types, and PgBouncer before 1.21 can drop
     // that reply. So a client that has lost a statement skips the step. Other clients keep it, because a swap with the
     // application's query then blocks the connection, instead of leaving that query with the wrong column names.
-    // Private API of postgres: a statement's describeFirst (written), to send the values at once.
+    // Private API of postgres: a statement's describeFirst (written), to send the values immediately.
     if (clientsWithLostStatements.has(client)) Object.defineProperty(query, 'describeFirst', { set() {} })
 
     // Private API of postgres: a statement's retried (written), cancelled (written) and reject, to stop the retry.
@@ -80,7 +80,7 @@ export function sendCommitsUnprepared(connection: PostgresJsConnection): void {
   }
 }
 
-/** Returns a query that applies `sendCommitsUnprepared` to the connection of `tx`. Other queries may follow at once. */
+/** Returns a query that applies `sendCommitsUnprepared` to the connection of `tx`. Other queries need not wait. */
 export function protectCommit(tx: QuerySender): PromiseLike<unknown> | undefined {
   const isVersion4 = hasMethods(tx, 'batch')
   if (isVersion4) return undefined
