@@ -137,7 +137,10 @@ describe('doctor on a single Redis server', () => {
 
     const usedBytes = Number(/used_memory:(\d+)/.exec(await redisCli(server.port, 'info', 'memory'))?.[1])
     await changeSetting('maxmemory', String(usedBytes + 20_000))
-    expect((await runDoctor()).getFinding('maxmemory')).toMatchObject({ level: 'warning' })
+    const { level, advice } = (await runDoctor()).getFinding('maxmemory')
+    expect(level).toBe('warning')
+    expect(advice).toContain('cannot grant leases')
+    expect(advice, 'a full server still renews leases').not.toContain('renew')
   })
 
   it('compares the connected replicas with the required ones, and rejects a replica as the store', async () => {
