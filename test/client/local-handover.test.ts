@@ -163,6 +163,21 @@ describe('local handover', () => {
     expect(await clock.advanceUntil(nextLease.release())).toEqual({ is: 'released' })
   })
 
+  it('once its handover is confirmed, a lease that is released before its renewal is sent is not renewed', async () => {
+    const fixture = createClientFixture({ localHandover: true })
+    const { clock, net } = fixture
+    const { lease, getWaiterLease } = await holdWithWaiters(fixture, {})
+    await clock.advanceUntil(lease.release())
+    const nextLease = getWaiterLease()
+    const callsBefore = net.calls.length
+
+    // Renewals are sent in batches, so this one is still queued when the lease is released.
+    track(nextLease.renew())
+    await clock.advanceUntil(nextLease.release())
+
+    expect(net.calls.slice(callsBefore).map(({ operation }) => operation)).toEqual(['release'])
+  })
+
   it('a lease that is released before its handover is confirmed frees the key afterwards', async () => {
     const fixture = createClientFixture({ localHandover: true })
     const { clock, memory } = fixture

@@ -154,6 +154,15 @@ describe.each([
     }
   })
 
+  it.each(['raw', 'text'] as const)('a body that express.%s() has read gets 413 above bodyBytesMax', async (parser) => {
+    const post = await startApp((app, middleware) =>
+      app.use(create[parser]({ type: '*/*' }), middleware, (_req, res) => void res.end()),
+    )
+
+    expect((await post({ body: 'x'.repeat(1_001) })).status).toBe(413)
+    expect((await post({ body: 'x'.repeat(1_000) })).status).toBe(200)
+  })
+
   it('a file in req.file is compared, even if its parser sets no req.body', async () => {
     const post = await startApp((app, middleware) => {
       app.use(async (req, _res, next) => {

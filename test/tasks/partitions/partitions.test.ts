@@ -264,6 +264,14 @@ it.each([
   await expect(startMember(options as never)).rejects.toMatchObject({ option: Object.keys(options)[0] })
 })
 
+it('run rejects work that is not a function', async () => {
+  const { partitions } = await startMember({ count: 1 })
+
+  const call = partitions.run('a', undefined as never)
+
+  await expect(cluster.advanceUntilSettled(call)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option: 'work' })
+})
+
 it('partitionOf rejects a fractional id, and partition rejects a store without semaphores', async () => {
   const { partitions } = await startMember()
   expect(() => partitions.partitionOf(4.2)).toThrow('id must be a string')
