@@ -393,6 +393,32 @@ describe('following a log', () => {
     expect(firstSource.read).toHaveBeenCalled()
   })
 
+  it.each(['end', 'inspect'] as const)(
+    'if the position was missing and %s failed, the next follower clears the cache once, although the position is back',
+    async (failingMethod) => {
+      const { clock, store, cache, table, users, handlers } = await setUp()
+      const source = createChangeSource([])
+      const follower = await cache.follow(source, handlers)
+      await users.get(1)
+      table.write(1)
+
+      // The server is behind, and its old row is in the cache.
+      source.read.mockResolvedValue(undefined)
+      source[failingMethod].mockRejectedValue(new Error('read-only'))
+      await clock.advance(5_000)
+      expect(follower.lagMs).toBeGreaterThanOrEqual(5_000)
+      await follower.close()
+
+      const restarted = openCache({ clock, store })
+      restarted.namespace('users')
+      await restarted.follow(createChangeSource([]), handlers)
+      await clock.advance(60_000)
+
+      expect(await versionOf(users.get(1))).toBe(2)
+      expect(restarted.eventTypes()).toEqual(['changes-lost'])
+    },
+  )
+
   it('a follower inspects the tables at the start and every 30 seconds, not at each poll', async () => {
     const { clock, cache, handlers } = await setUp()
     const source = createChangeSource([])
