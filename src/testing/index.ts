@@ -1,4 +1,4 @@
-// `holdfast/testing`: a virtual clock, a store with injected faults, the conformance suite and the simulation.
+// `holdfast/testing`: a virtual clock, a store with injected faults and the conformance suite.
 export { VirtualClock, type VirtualClockOptions } from './clock.js'
 export * from './conformance/index.js'
 export type * from './deprecated.js'
