@@ -47,7 +47,10 @@ export class JobRunner {
   readonly #task: BackgroundTask
   readonly #job: Job
   readonly #records: JobRecords
-  /** The progress after the latest run, until it is stored. */
+  /**
+   * The progress after the latest run, until it is stored. If the store is down when a run ends, its outcome and any
+   * planned retry wait here, and other processes may treat the run as crashed in the meantime.
+   */
   #unrecordedProgress: ProgressRecord | undefined
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job, records: JobRecords) {
