@@ -21,6 +21,17 @@ it.each([
   })
 })
 
+// The step `runtimes` checks this on the real runtimes, for `elect` and `schedule` too.
+it.each(['bun', 'deno'])('on %s, run exits with 70 and names Node', async (runtime) => {
+  const workspace = createWorkspace()
+  preload(workspace, `process.versions.${runtime} = '1.0.0'`)
+
+  expect(await workspace.holdfast('run', 'k', '--', 'true')).toMatchObject({
+    code: 70,
+    stderr: 'holdfast: running a command is not supported on Bun or Deno: start holdfast with Node\n',
+  })
+})
+
 it.each([
   ['darwin', 'Library/Application Support'],
   ['win32', 'AppData/Local'],
