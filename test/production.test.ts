@@ -1,5 +1,6 @@
-// Runs the pool setup and the graceful shutdown of docs/guides/production.md unchanged, on Postgres. The programs in
-// the strings below extend the page's examples, and exchange messages with the test so that it controls each step.
+// Runs the graceful shutdown of docs/guides/production.md and the application's pool of docs/stores/postgres.md
+// unchanged, on Postgres. The programs in the strings below extend those examples, and exchange messages with the test
+// so that it controls each step.
 import { once } from 'node:events'
 import { Agent, request } from 'node:http'
 import { buffer } from 'node:stream/consumers'
@@ -116,7 +117,6 @@ beforeAll(async () => {
   postgres = await PostgresServer.start()
   programs = new PagePrograms(postgres, 'docs/guides/production.md')
   programs.write('application', APPLICATION_PROGRAM)
-  programs.write('transactions', TRANSACTIONS_PROGRAM)
   // The page shows the worker for pg-boss in a comment.
   programs.write('queue', queueProgram(/\{ close: .*boss.* \}/.exec(programs.read('server'))?.[0] ?? ''))
 })
@@ -241,7 +241,10 @@ describe('graceful shutdown', () => {
 
 it("the application's pool survives a database restart, and its open transaction fails to commit", async () => {
   await postgres.sql('create table notes (body text)')
-  const child = programs.start('transactions', {})
+  const storePage = new PagePrograms(postgres, 'docs/stores/postgres.md')
+  onTestFinished(() => storePage.remove())
+  storePage.write('transactions', TRANSACTIONS_PROGRAM)
+  const child = storePage.start('transactions', {})
   const [sessionSettings] = await once(child, 'message')
   expect(sessionSettings).toEqual({ idle_in_transaction_session_timeout: '30s' })
 
