@@ -1,12 +1,12 @@
 // Chooses a path for each acquire and release. The fast path is a plain UPDATE, which works only for an uncontended key
 // on MariaDB. The slow path is a stored procedure, which handles every case.
 import type { Clock } from '../../../core/clock.js'
-import { StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, CallOptions, LeaseStore } from '../../../protocol/contract.js'
 import type { Pruner } from '../../shared/pruning.js'
 import { checkSafeToken, RESULT_CODE, toReleaseOutcome } from '../../shared/result-codes.js'
 import type { LeaseBatcher } from '../../shared/sql/batches.js'
 import type { PolledWatches } from '../../shared/watches/polled-watches.js'
+import { withUnknownOutcome } from '../driver/failure.js'
 import type { KeyClaim } from './batches.js'
 import type { LeaseDatabase } from './database.js'
 import type { FastPath, FastPathResult } from './fast-path.js'
@@ -47,13 +47,7 @@ export function createPathRouter(context: PathRouterContext): Pick<LeaseStore, '
       const mayLackWake = fastResult === 'unknown' && reply.code === RESULT_CODE.ok
       return mayLackWake ? { ...reply, wake: reply.wake ?? defaultWake } : reply
     } catch (error) {
-      const understatesOutcome = fastResult !== 'no' && error instanceof StoreError && error.outcome !== 'unknown'
-      if (!understatesOutcome) throw error
-      throw new StoreError(`${error.message}; whether it was applied is unknown`, {
-        outcome: 'unknown',
-        permanent: error.permanent,
-        cause: error,
-      })
+      throw fastResult === 'no' ? error : withUnknownOutcome(error)
     }
   }
 
