@@ -34,7 +34,7 @@ const FENCE_DESCRIPTION = {
 export async function installFenceTable(
   connection: Queryable,
   { database, table, schema, command }: FenceTable,
-  hasSeenTable: boolean,
+  hasSeenTable: () => Promise<boolean>,
 ): Promise<void> {
   const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(toRowValues) })
   const createMarker = () => connection.query(addIfNotExists(createMarkerSql(database, table))).catch(() => {})
@@ -53,7 +53,7 @@ export async function installFenceTable(
 
   const isTableLost = async (): Promise<boolean> => {
     const { missing, wasInstalled } = await inspectTableAndMarker({ query }, database, table)
-    return missing.length > 0 && (wasInstalled || hasSeenTable)
+    return missing.length > 0 && (wasInstalled || (await hasSeenTable()))
   }
   // A restore from a backup drops the table too, but brings it back. So wait for that, and then check again.
   const waitForRestore = () => awaitRestore(systemClock, () => readRestoreActivity({ query }, database), true)
