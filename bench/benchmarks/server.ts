@@ -4,23 +4,21 @@ import { redisConnection, redisStore } from 'holdfast/redis'
 import { openOn } from '../cache-races/holdfast.js'
 import type { CacheLibrary } from '../cache-races/library.js'
 import { HOLDFAST, type Rates, ROUNDS_MANY } from '../harness/benchmark.js'
-import { acquireSubject, holdWithSignalSubject } from '../measure/locks.js'
+import { holdSubject } from '../measure/locks.js'
 import { localRedis } from '../measure/redis.js'
-import { redisLocks } from '../measure/redis-locks.js'
+import { bareHoldfast, redisLocks } from '../measure/redis-locks.js'
 import { behindWebServer, cacheHits, turnsNote, withPipelinedBaseline } from '../measure/served.js'
 import { postgresLocks } from './postgres.js'
 
 const SLICE_MS = 150
 const ON_CONNECTION = `${HOLDFAST}, redisConnection`
 
-const lockOnConnection = acquireSubject(async (defer) => {
+const lockOnConnection = holdSubject(async (defer) => {
   const plain = await localRedis(defer)
   const storeRedis = redisConnection(() => plain.duplicate())
   defer(() => storeRedis.close())
   return redisStore(storeRedis)
 }, ON_CONNECTION)
-
-const lockWithSignal = holdWithSignalSubject(async (defer) => redisStore(await localRedis(defer)))
 
 const cacheOnConnection: CacheLibrary = {
   name: ON_CONNECTION,
@@ -38,7 +36,7 @@ export default {
   rounds: ROUNDS_MANY,
   comparisons: behindWebServer(SLICE_MS, {
     'A lock in Redis': withPipelinedBaseline(
-      (connect) => redisLocks(connect, [lockWithSignal, lockOnConnection]),
+      (connect) => redisLocks(connect, [bareHoldfast(connect), lockOnConnection]),
       localRedis,
     ),
     'A cache hit in Redis': withPipelinedBaseline((connect) => cacheHits(connect, [cacheOnConnection]), localRedis),

@@ -20,6 +20,7 @@ function createSubject(name: string, openStore: OpenStore, createCall: (leases: 
   }
 }
 
+/** The bare call: `acquire` and `release`, without a signal or a time limit. */
 export const acquireSubject = (openStore: OpenStore, name = HOLDFAST): RateSubject =>
   createSubject(
     name,
@@ -27,20 +28,14 @@ export const acquireSubject = (openStore: OpenStore, name = HOLDFAST): RateSubje
     (leases) => async (worker, n) => (await leases.acquire(workerKey('own', worker, n))).release(),
   )
 
-const noWork = () => {}
-
-export const holdSubject = (openStore: OpenStore): RateSubject =>
+/** Calls `hold` as the guides do. The work reads `signal`, because a lease creates it lazily. */
+export const holdSubject = (openStore: OpenStore, name = HOLDFAST): RateSubject =>
   createSubject(
-    `${HOLDFAST}, hold()`,
-    openStore,
-    (leases) => (worker, n) => leases.hold(workerKey('hold', worker, n), noWork),
-  )
-
-/** Calls `hold` as docs/getting-started.md does. The work reads `signal`, because a lease creates it lazily. */
-export const holdWithSignalSubject = (openStore: OpenStore): RateSubject =>
-  createSubject(
-    `${HOLDFAST}, hold() with signal`,
+    name,
     openStore,
     (leases) => (worker, n) =>
-      leases.hold(workerKey('signal', worker, n), { maxHoldMs: 600_000 }, ({ signal }) => signal.aborted),
+      leases.hold(workerKey('hold', worker, n), { maxHoldMs: 600_000 }, async ({ signal }) => signal.aborted),
   )
+
+/** Names the additional row in which a library only acquires and releases, without its signal. */
+export const bareRowName = (library: string): string => `${library}, no signal`

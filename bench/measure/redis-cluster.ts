@@ -5,7 +5,7 @@ import { redisStore } from 'holdfast/redis'
 import { Cluster, type Redis } from 'ioredis5'
 import { RedisCluster } from '../../test/servers/redis.js'
 import { type Comparison, HOLDFAST } from '../harness/benchmark.js'
-import { acquireSubject } from './locks.js'
+import { holdSubject } from './locks.js'
 import type { Connect } from './redis.js'
 import { redisLocks } from './redis-locks.js'
 
@@ -22,7 +22,7 @@ export const redisCluster: Connect = async (defer, options) => {
 }
 
 export function clusterLocks(connect: Connect): Comparison {
-  const tagged = acquireSubject(
+  const tagged = holdSubject(
     async (defer) => redisStore(await connect(defer), { prefix: '{holdfast}:' }),
     `${HOLDFAST}, hash tag`,
   )

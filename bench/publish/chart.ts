@@ -8,7 +8,7 @@ const COLUMNS = [ONE.title, MANY.title]
 
 const MARGIN = 20
 const TOP = 88
-const LABEL_WIDTH = 190
+const LABEL_WIDTH = 240
 const PANEL_WIDTH = 270
 const PANEL_GAP = 30
 const ROW_HEIGHT = 19

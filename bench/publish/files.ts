@@ -11,6 +11,8 @@ import { COMPARISON_PAGE } from './comparison.js'
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 const RESULTS = 'bench/results'
 export const PAGE = 'docs/reference/benchmarks.md'
+/** Has the method, and the results that only maintainers need. */
+export const MAINTAINERS_PAGE = 'bench/README.md'
 
 export async function publish(result: Result, root = ROOT): Promise<void> {
   await mkdir(join(root, RESULTS), { recursive: true })
@@ -32,7 +34,8 @@ export async function rendered(root = ROOT): Promise<Map<string, string>> {
 
   const texts = new Map<string, string>()
   const comparisonPage = await read(COMPARISON_PAGE)
-  for (const path of [PAGE, 'README.md']) texts.set(path, fillBlocks(await read(path), results, comparisonPage))
+  for (const path of [PAGE, MAINTAINERS_PAGE, 'README.md'])
+    texts.set(path, fillBlocks(await read(path), results, comparisonPage))
   const svg = chart(results)
   if (svg !== undefined) texts.set(join(PAGE, '..', CHART_FILE), svg)
   return texts

@@ -27,7 +27,7 @@ const HEADERS: Readonly<Record<string, string>> = {
   'saved to their rows/s': 'Saved/s',
 }
 /** Names of packages, methods and percentiles keep their case. */
-const CASE_SENSITIVE_NAME = /^(better-sqlite3|admit|transaction|set|p99)\b/
+const CASE_SENSITIVE_NAME = /^(better-sqlite3|node:sqlite|admit|transaction|set|p99)\b/
 
 const formatHeader = (title: string): string =>
   HEADERS[title] ?? (CASE_SENSITIVE_NAME.test(title) ? title : title.charAt(0).toUpperCase() + title.slice(1))
@@ -38,7 +38,7 @@ const relabel = (figure: Figure): Figure => ({
   ...(figure.table !== undefined && { table: formatHeader(figure.table) }),
 })
 
-/** Matches the notes that are removed here, because the page's "Method" section states them once for all tables. */
+/** Matches the notes that are removed here, because bench/README.md states them once for all tables. */
 const METHOD_NOTE = /^(Brackets give .*|Turns last \d+ ms\. ?)/gm
 
 /** Returns the tables and then the notes. */

@@ -7,7 +7,7 @@ import type { Subject } from '../harness/benchmark.js'
 import { check, load, names } from '../harness/catalogue.js'
 import { readOptions, UsageError } from '../harness/options.js'
 import { blockNames } from '../publish/blocks.js'
-import { PAGE } from '../publish/files.js'
+import { MAINTAINERS_PAGE, PAGE } from '../publish/files.js'
 import { HEADLINE_BENCHES, HEADLINES } from '../publish/headlines.js'
 
 describe('the command line of the benchmarks', () => {
@@ -58,11 +58,11 @@ describe('the command line of the benchmarks', () => {
 })
 
 describe('the catalogue of benchmarks', () => {
-  it('every benchmark loads and appears on the benchmarks page, and no block of the page is repeated', async () => {
+  it('every benchmark loads and appears on the benchmarks page or in bench/README.md, and no block is repeated', async () => {
     for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('title')
 
-    const page = await readFile(new URL(`../../${PAGE}`, import.meta.url), 'utf8')
-    const blocks = blockNames(page)
+    const read = (path: string) => readFile(new URL(`../../${path}`, import.meta.url), 'utf8')
+    const blocks = [...blockNames(await read(PAGE)), ...blockNames(await read(MAINTAINERS_PAGE))]
     expect(blocks).toEqual([...new Set(blocks)])
 
     // A block is named after its benchmark, with an optional suffix after a colon. Two belong to no benchmark.
