@@ -1,4 +1,5 @@
-// Runs the programs of docs/guides/recipes.md unchanged on Postgres, and checks what the page says about them.
+// Runs the programs of docs/guides/recipes.md and examples/oauth unchanged on Postgres, and checks what their pages
+// say about them.
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -41,7 +42,9 @@ let programs: PagePrograms
 beforeAll(async () => {
   postgres = await PostgresServer.start()
   await postgres.sql(sqlOf(PAGE))
+  await postgres.sql(sqlOf('examples/oauth/README.md'))
   programs = new PagePrograms(postgres, PAGE)
+  programs.write('oauth', readFileSync(join(root, 'examples/oauth/oauth.mjs'), 'utf8'))
   programs.write('worker', WORKER_PROGRAM)
 })
 

@@ -1,4 +1,4 @@
-// Runs the KafkaJS generator and program of docs/guides/cache-changes.md, in virtual time and with a stand-in consumer.
+// Runs the KafkaJS generator and program of examples/kafka, in virtual time and with a stand-in consumer.
 import { randomUUID } from 'node:crypto'
 import { EventEmitter, on } from 'node:events'
 import { readFileSync } from 'node:fs'
@@ -10,16 +10,13 @@ import { VirtualClock } from '../../../src/testing/index.js'
 import { Gate, openCache, type Row, Table, versionOf } from '../helpers.js'
 import { KafkaConsumer } from './kafka-consumer.js'
 
-const PAGE = readFileSync(new URL('../../../docs/guides/cache-changes.md', import.meta.url), 'utf8')
 /** Longer than the follower takes to send an invalidation for the second time. */
 const AFTER_REPEATS_MS = 3_000
 
-/** Returns the code block that contains `part`, without its imports and exports. */
-function printedCode(part: string): string {
-  const blocks = [...PAGE.matchAll(/^```js\n([\s\S]*?)^```/gm)].map(([, code = '']) => code)
-  const block = blocks.find((code) => code.includes(part))
-  if (block === undefined) throw new Error(`the guide has no code block with ${part}`)
-  return block.replaceAll(/^import .*|^export /gm, '')
+/** Returns the code of one of the example's modules, without its imports and exports. */
+function readModule(name: string): string {
+  const code = readFileSync(new URL(`../../../examples/kafka/${name}`, import.meta.url), 'utf8')
+  return code.replaceAll(/^import .*|^export /gm, '')
 }
 
 interface Program {
@@ -32,7 +29,7 @@ interface ShutdownSteps {
   close(): Promise<void>
 }
 
-/** `isShared` makes the changes that the guide describes for a Redis cache. */
+/** `isShared` makes the changes that the example's README describes for a Redis cache. */
 async function startProgram({ isShared = false } = {}) {
   const clock = new VirtualClock()
   const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
@@ -42,7 +39,7 @@ async function startProgram({ isShared = false } = {}) {
   const fakeProcess = { pid: 1, exitCode: 0, kill: vi.fn() }
   const shutdownOnSignals = vi.fn<(steps: ShutdownSteps) => void>()
 
-  let code = printedCode('function* messagesOf') + printedCode('kafka.consumer(')
+  let code = readModule('kafka-feed.mjs') + readModule('users-cache.mjs')
   if (isShared) {
     code = code
       .replace('subscribe({', 'subscribe({ fromBeginning: true,')
@@ -58,7 +55,7 @@ async function startProgram({ isShared = false } = {}) {
     kafka: { consumer: () => consumer },
     process: fakeProcess,
   }
-  const run = new Function(...Object.keys(scope), `return (async () => {${code}\nreturn { users, follower } })()`)
+  const run = new Function(...Object.keys(scope), `${code}\nreturn startUsersCache(kafka, findUser)`)
   const { users, follower }: Program = await run(...Object.values(scope))
 
   function updateUser(id: number): void {
