@@ -9,7 +9,7 @@ import { RemoteProcess } from '../../test/cache/remote.js'
 import type { PostgresServer } from '../../test/servers/postgres.js'
 import type { RedisServer } from '../../test/servers/redis.js'
 import { realSleep } from '../../test/servers/waiting.js'
-import type { CacheLibrary } from './library.js'
+import type { CacheLibrary, Setup } from './library.js'
 import type { Worker } from './worker.js'
 
 const WORKER_PROGRAM = await bundleProgram(new URL('worker.ts', import.meta.url))
@@ -90,31 +90,51 @@ export const races: readonly Race[] = [
 
 export const startWorker = (...args: (string | number)[]) => new RemoteProcess<Worker>(WORKER_PROGRAM, args)
 
-/** Runs every race against one library, and returns its row of the table. */
-export async function runRaces(library: CacheLibrary, redis: RedisServer, database: PostgresServer): Promise<string[]> {
+/**
+ * Runs every race against one library, and returns a list of results for each run. A result is 'new', 'old' if the
+ * cache keeps the stale value, or 'late' if it returns the stale value at first and the new one a moment later.
+ */
+export async function repeatRaces(
+  library: CacheLibrary,
+  redis: RedisServer,
+  database: PostgresServer,
+  { level, runs }: { level: Setup['level']; runs: number },
+): Promise<string[][]> {
   const [reader, other] = [startWorker(redis.port, database.url), startWorker(redis.port, database.url)]
 
-  async function runRace({ title, tagged = false, run }: Race): Promise<string> {
+  async function runRace({ title, tagged = false, run }: Race, runNumber: number): Promise<string> {
     if (tagged && !library.hasTags) return 'no tags'
-    const key = `${library.name} ${title}`
+    const key = `${library.name} ${level} ${title} ${runNumber}`
     await database.sql("insert into races values ($1, 'old')", [key])
-    await Promise.all([reader, other].map((worker) => worker.call('open', library.name, tagged)))
+    await Promise.all([reader, other].map((worker) => worker.call('open', library.name, tagged, level)))
 
     const updateAndInvalidate = async (invalidator: RemoteProcess<Worker>) => {
       await database.sql("update races set value = 'new' where key = $1", [key])
       await (tagged ? invalidator.call('invalidateTag') : invalidator.call('invalidate', key))
     }
 
-    return String(await run({ key, reader, other, updateAndInvalidate }))
+    const value = String(await run({ key, reader, other, updateAndInvalidate }))
+    if (value !== 'old') return value
+    await realSleep(SETTLE_MS)
+    return (await reader.call('get', key)) === 'new' ? 'late' : 'old'
   }
 
   try {
     await database.sql('create table if not exists races (key text primary key, value text)')
-    const results: string[] = []
-    for (const race of races) results.push(await runRace(race))
-    return results
+    const resultsByRun: string[][] = []
+    for (let runNumber = 1; runNumber <= runs; runNumber++) {
+      const results: string[] = []
+      for (const race of races) results.push(await runRace(race, runNumber))
+      resultsByRun.push(results)
+    }
+    return resultsByRun
   } finally {
     reader.kill()
     other.kill()
   }
+}
+
+/** Runs every race once, with the library's entries in Redis. */
+export async function runRaces(library: CacheLibrary, redis: RedisServer, database: PostgresServer): Promise<string[]> {
+  return (await repeatRaces(library, redis, database, { level: 'redis', runs: 1 })).flat()
 }

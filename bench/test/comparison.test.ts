@@ -1,32 +1,157 @@
-// How the results of the comparison with other libraries become the README's summary.
+// How the stored results of the lock tests and the cache races become the comparison page and the README's summary.
+// Every figure must come from those results, and so must every claim that the page makes in its own words.
 import { describe, expect, it } from 'vitest'
-import { comparison } from '../publish/comparison.js'
+import { librariesByLevel } from '../cache-races/libraries.js'
+import type { RaceResults } from '../cache-races/page.js'
+import { peers } from '../peers/index.js'
+import { COMPARISON_PAGE, comparison } from '../publish/comparison.js'
+import type { Grade } from '../torture/fault.js'
+import { faults } from '../torture/faults/index.js'
+import { holdfast } from '../torture/holdfast.js'
+import { fillPage, readRepositoryFile, readStoredResults, renderComparison } from '../torture/publish.js'
+import { type Cell, type LockResults, SETTINGS } from '../torture/results.js'
 
-describe('publishing the comparison', () => {
-  it("the README's summary counts the passes of Holdfast and of the best other library, and the stale caches", () => {
-    const page = `## Locks
+describe('rendering results', () => {
+  const toVerdicts = (grades: Grade[]) => grades.map((result) => ({ result, did: '' }))
+  const createCell = (fault: string, library: string, defaults: Grade[], tuned = defaults): Cell => ({
+    fault,
+    library,
+    defaults: toVerdicts(defaults),
+    tuned: toVerdicts(tuned),
+  })
+  const withTwoHolders = (...timesMs: number[]) =>
+    timesMs.map((twoHoldersMs) => ({ result: 'no' as const, did: '', twoHoldersMs }))
+  const footprint = { locks: 1_000, commandsPerLock: 4, keysLeft: 0, bytesLeft: 0, packageBytes: 20_000 }
 
-| | Holdfast | a | b |
-| --- | --- | --- | --- |
-| one | pass | partial | pass |
-| two | pass | **fail** | n/a |
-| three | **fail** | pass | n/a |
-| four | n/a | pass | n/a |
+  const locks: LockResults = {
+    environment: 'Measured somewhere.',
+    runs: 2,
+    commandTimeoutMs: 500,
+    libraries: ['Holdfast', 'a', 'b'].map((name) => ({ name, label: `${name} 1.0`, setup: '', footprint })),
+    faults: ['one', 'two', 'three'].map((name) => ({ name, title: name, description: '', expected: '' })),
+    cells: [
+      createCell('one', 'Holdfast', ['yes', 'yes']),
+      createCell('one', 'a', ['yes', 'in part'], ['yes', 'yes']),
+      createCell('one', 'b', ['no', 'no'], ['yes', 'yes']),
+      createCell('two', 'Holdfast', ['yes', 'yes']),
+      createCell('two', 'a', ['none', 'none']),
+      createCell('two', 'b', ['in part', 'in part'], ['yes', 'yes']),
+      { fault: 'three', library: 'Holdfast', defaults: withTwoHolders(3, 4_560), tuned: withTwoHolders(900, 901) },
+      createCell('three', 'a', ['no', 'no']),
+      createCell('three', 'b', ['no', 'no'], ['yes', 'yes']),
+    ],
+  }
+  const createRaces = (secondRunInMemory: string): RaceResults => ({
+    environment: 'Measured somewhere.',
+    races: ['race'],
+    rows: [
+      { label: 'Holdfast 1.0', level: 'redis', runs: [['new'], ['new']] },
+      { label: 'c 1.0', level: 'redis', runs: [['new'], ['old']] },
+      { label: 'd 1.0', level: 'redis', runs: [['new'], ['new']] },
+      { label: 'c 1.0', level: 'memory', runs: [['new'], [secondRunInMemory]] },
+    ],
+  })
 
-## Caches
+  const emptyPage = ['grades', 'two-holders', 'races'].map((name) => `<!--comparison:${name}-->\n<!--/comparison-->\n`)
+  const renderPage = (races = createRaces('late')) => fillPage(emptyPage.join(''), locks, races)
+  const summarize = (page: string) => comparison(page)?.replaceAll(/\[|\]\(.*?\)/g, '')
 
-| library | race |
-| --- | --- |
-| holdfast | new |
-| c | **old** |
-| d | new |
-`
+  it('the table of locks shows a tuned grade that differs, and marks a grade that varies', () => {
+    expect(renderPage()).toContain('| one | pass | varies (1 partial, 1 pass) → pass | **fail** → pass |')
+  })
 
-    const summaryWithoutLinks = comparison(page)?.replaceAll(/\[|\]\(.*?\)/g, '')
+  it('a count of passes that varies is a range', () => {
+    expect(renderPage()).toContain('| **Passes on defaults** | 2 | 0 to 1 | 0 |\n| **Passes when tuned** | 2 | 1 | 3 |')
+  })
 
-    // Holdfast's total is 3, because a test marked n/a does not count.
-    expect(summaryWithoutLinks).toMatch(
-      /^Holdfast passes 2 of the 3 fault tests.* 2 other lock libraries tested passes more than 2,.*\n\n.* 1 of the 2 other caches/,
+  it('the time with two holders is a range over the runs, and is not rounded to zero', () => {
+    expect(renderPage()).toContain('| Holdfast 1.0 | 0.003 s to 4.6 s | 0.9 s |')
+  })
+
+  it('the table of caches marks a result that varies', () => {
+    expect(renderPage()).toContain('| c 1.0 | memory | varies (1 late, 1 new) |')
+  })
+
+  it('the summary counts the passes of the best other library, even if it beats Holdfast', () => {
+    expect(summarize(renderPage())).toMatch(
+      /^Holdfast passes 2 of the 3 fault tests.* The best of 2 other lock libraries passes 0 to 1 on its default settings, and the best tuned one passes 3\./,
     )
+  })
+
+  it('the summary counts the caches that keep a stale value in Redis, and credits one that avoids it in memory', () => {
+    expect(summarize(renderPage())).toMatch(/1 of the 2 other caches .* in Redis\. c avoids that .* in memory\.$/)
+  })
+
+  it('the summary does not credit a cache that keeps a stale value in memory in any run', () => {
+    expect(summarize(renderPage(createRaces('old')))).not.toContain('avoids')
+  })
+})
+
+describe('the stored results', async () => {
+  const { locks, races } = await readStoredResults()
+  const readGrades = (fault: string, isChosen: (library: string) => boolean) => {
+    const cells = locks.cells.filter((cell) => cell.fault === fault && isChosen(cell.library))
+    return new Set(cells.flatMap((cell) => SETTINGS.flatMap((settings) => cell[settings].map(({ result }) => result))))
+  }
+
+  it('the comparison page and results.md are generated from them', async () => {
+    for (const [path, expectedText] of await renderComparison()) {
+      expect(await readRepositoryFile(path), path).toBe(expectedText)
+    }
+  })
+
+  it("the README's summary is generated from them", async () => {
+    const page = (await renderComparison()).get(COMPARISON_PAGE) ?? ''
+
+    expect(await readRepositoryFile('README.md')).toContain(`<!--bench:comparison-->\n\n${comparison(page)}\n\n<!--`)
+  })
+
+  it('they cover every fault and every lock library, with its current tuning', () => {
+    const toNameAndTuning = ({ name, tuning }: { name: string; tuning?: string | undefined }) => ({ name, tuning })
+
+    expect(locks.faults.map(({ name }) => name)).toEqual(faults.map(({ name }) => name))
+    expect(locks.libraries.map(toNameAndTuning)).toEqual([holdfast, ...peers].map(toNameAndTuning))
+  })
+
+  it('they have at least three runs of every fault test, on defaults and tuned', () => {
+    const runCounts = locks.cells.flatMap((cell) => SETTINGS.map((settings) => cell[settings].length))
+
+    expect(new Set(runCounts)).toEqual(new Set([locks.runs]))
+    expect(locks.runs).toBeGreaterThanOrEqual(3)
+  })
+
+  it('they cover every cache library', () => {
+    const levels = Object.entries(librariesByLevel).flatMap(([level, libraries]) => libraries.map(() => level))
+
+    expect(races.rows.map(({ level }) => level)).toEqual(levels)
+  })
+
+  it('Holdfast falls short in the tests that the page names, and in no others', async () => {
+    const [, section = ''] =
+      /### Where Holdfast falls short(.*?)\n## /s.exec(await readRepositoryFile(COMPARISON_PAGE)) ?? []
+    const isShortfall = (fault: string) => [...readGrades(fault, (name) => name === 'holdfast')].join() !== 'yes'
+
+    expect(faults.filter(({ title }) => section.includes(`**${title}.**`)).map(({ name }) => name)).toEqual(
+      faults.map(({ name }) => name).filter(isShortfall),
+    )
+  })
+
+  it('every library fails the restart, as the page says', () => {
+    expect(readGrades('restart', () => true)).toEqual(new Set(['no']))
+  })
+
+  it('every other library is lighter than Holdfast, as the page says', () => {
+    const [own, ...others] = locks.libraries.map(({ footprint }) => footprint)
+
+    expect(own?.keysLeft).toBeGreaterThanOrEqual(own?.locks ?? Number.NaN)
+    for (const figure of ['commandsPerLock', 'keysLeft', 'packageBytes'] as const) {
+      expect(own?.[figure], figure).toBeGreaterThan(Math.max(...others.map((other) => other[figure])))
+    }
+  })
+
+  it("Holdfast returns the new value in every race with entries in Redis, which the README's summary implies", () => {
+    const row = races.rows.find(({ label, level }) => label.startsWith('Holdfast') && level === 'redis')
+
+    expect(new Set(row?.runs.flat())).toEqual(new Set(['new']))
   })
 })

@@ -29,30 +29,12 @@ export function observe<T>(promise: Promise<T>, timeoutMs: number): Promise<Outc
   })
 }
 
-/** A one-time signal between a test and the work that it runs under a lock. Calling `open()` resolves `opened`. */
-export function createLatch(): { readonly opened: Promise<void>; open(): void } {
-  let open = () => {}
-  const opened = new Promise<void>((resolve) => {
-    open = resolve
-  })
-  return { opened, open: () => open() }
-}
+/** Whether work that uses every check that the library offers would consider the lock held. It sends no command. */
+export const seemsHeld = ({ isHeld, signal }: LockStatus): boolean => signal?.aborted !== true && isHeld?.() !== false
 
-/**
- * Polls every 10 ms until the library stops reporting the lock as held, or until the deadline. Polling treats an abort
- * signal, a flag and an expiry time alike, and sends nothing to Redis.
- */
-export async function pollWhileHeld(
-  status: LockStatus,
-  deadlineMs: number,
-): Promise<{ lastHeldAtMs: number; isStillHeld: boolean }> {
-  let lastHeldAtMs = nowMs()
-  while (status.isHeld() === true) {
-    lastHeldAtMs = nowMs()
-    if (lastHeldAtMs >= deadlineMs) return { lastHeldAtMs, isStillHeld: true }
-    await realSleep(10)
-  }
-  return { lastHeldAtMs, isStillHeld: false }
+/** Polls every 10 ms until the lock no longer seems held, or until the deadline. */
+export async function pollWhileHeld(status: LockStatus, deadlineMs: number): Promise<void> {
+  while (seemsHeld(status) && nowMs() < deadlineMs) await realSleep(10)
 }
 
 /** Rounds a duration for the report, for example to "74 ms", "2,150 ms" or "12.0 s". */
