@@ -16,5 +16,5 @@ export const GUARANTEE_NAMES: Readonly<Record<string, string>> = {
   G13: 'distinct outcomes',
   A1: 'bounded clock drift',
   A2: 'no clock jumps',
-  A3: 'durable store',
+  A3: 'durable store with one primary',
 }
