@@ -127,7 +127,7 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
       throw new InvalidArgumentError(
         name,
         options[name],
-        "cannot be used with 'strong', which never returns stale values: remove one of the two",
+        "cannot be used with 'strong', which does not serve expired values: remove one of the two",
       )
     }
   }
@@ -175,7 +175,7 @@ function checkWriteBehindAndOwners<Key, Value>(options: NamespaceOptions<Key, Va
     }
     checkNotCombined(
       ['consistency', 'staleWhileRevalidateMs', 'staleIfErrorMs'],
-      'owners, whose reads are always up to date',
+      'owners, which has its own rules for when a value is fresh',
     )
   }
 }
