@@ -14,18 +14,22 @@ await closeHoldfast()
 await sql.end()
 process.disconnect()`
 
-/** The tagged query is one that the driver would prepare by default. */
 const CONTENDED_PROGRAM = `
 import { closeHoldfast, sql } from './leases.mjs'
 import { raise } from './prices.mjs'
 
-async function raiseAndRead() {
-  for (let round = 0; round < 5; round++) {
-    await raise(1, 1)
-    await sql\`select price from prices where id = \${1}\`
-  }
+async function raiseFiveTimes() {
+  for (let round = 0; round < 5; round++) await raise(1, 1)
 }
-await Promise.all([raiseAndRead(), raiseAndRead(), raiseAndRead()])
+await Promise.all([raiseFiveTimes(), raiseFiveTimes(), raiseFiveTimes()])
+${CLOSE}`
+
+/** By default, the driver prepares a tagged query, which then finds itself in the list. */
+const PREPARED_PROGRAM = `
+import { closeHoldfast, sql } from './leases.mjs'
+
+const rows = await sql\`select name from pg_prepared_statements where statement like '%pg_prepared_statements%'\`
+console.log(rows.length)
 ${CLOSE}`
 
 const STALE_WRITE_PROGRAM = `
@@ -37,13 +41,17 @@ await raise(1, 10)
 await fence.transaction(sql, staleGrant, (tx) => tx\`update prices set price = 0\`).catch(({ code }) => console.log(code))
 ${CLOSE}`
 
-/** Sends more queries than the driver has connections, so that it would pipeline them by default. */
+/** Occupies all ten connections, so that the driver would by default pipeline the later queries behind running ones. */
 const BURST_PROGRAM = `
 import { closeHoldfast, sql } from './leases.mjs'
 
-const echo = (number) => (number % 2 ? sql\`select \${number}::int as number\` : sql.unsafe(\`select \${number} as number\`))
-const results = await Promise.all(Array.from({ length: 500 }, (_, number) => echo(number)))
-console.log(results.filter(([row], number) => row.number === number).length)
+const sleepOnEachConnection = () => Array.from({ length: 10 }, () => sql\`select pg_sleep(0.05)\`)
+await Promise.all(sleepOnEachConnection()) // opens them
+
+// Each text is new, so the driver has to ask for its parameter's type.
+const queries = Array.from({ length: 50 }, (_, number) => sql.unsafe('select $1::int as number -- ' + number, [number]))
+const results = await Promise.all([...sleepOnEachConnection(), ...queries])
+console.log(results.slice(10).filter(([row], number) => row.number === number).length)
 ${CLOSE}`
 
 let server: PostgresServer
@@ -92,6 +100,10 @@ describe.each([
     expect(await server.sql('select price from prices')).toEqual([{ price: 350 + 2 * 3 * 5 }])
   })
 
+  it("does not prepare the application's queries", async () => {
+    expect(await run(PREPARED_PROGRAM, driver)).toBe('0')
+  })
+
   it("rejects a previous holder's write, with the schema that the page advises for Drizzle", async () => {
     const output = await run(STALE_WRITE_PROGRAM, driver, (code) => code.replace("'public'", "'holdfast'"))
 
@@ -106,5 +118,5 @@ it('with the documented max_pipeline, postgres.js 4 completes a burst of queries
 
   const output = await run(BURST_PROGRAM, 'postgres4', (code) => code.replace('prepare: false', `$&, ${option}`))
 
-  expect(output).toBe('500')
+  expect(output).toBe('50')
 })
