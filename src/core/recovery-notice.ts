@@ -1,7 +1,10 @@
 // After a warning about a failing store, tells the reader of the log that the store has recovered.
 //
 // One successful call does not prove that, so the notice waits until no call has failed for a while. It only observes
-// the calls of its owner, and makes none of its own.
+// the calls of its owner, and makes none of its own, so an idle client prints it only after its next call.
+//
+// The notice replaces the pending counts of repeated warnings about the store itself. Those about its consequences,
+// such as lost leases and skipped runs, are still printed.
 //
 // Clients whose stores have the same label share their warnings, although they may use different servers. So they also
 // share one notice, which waits for all of them.
