@@ -100,14 +100,18 @@ async function waitForRenewal({ server }: FaultFixture): Promise<void> {
   })
 }
 
+/** Keeps the holder from reconnecting, because it would then learn of a loss, perhaps before the next holder writes. */
+async function restartUnnoticed({ server, proxy }: FaultFixture): Promise<void> {
+  proxy.hang()
+  await server.kill()
+  await server.start()
+}
+
 export const faultRuns: readonly FaultRun[] = [
   {
     title: 'the server restarts without its data',
     overlap: true,
-    async inject({ server }) {
-      await server.kill()
-      await server.start()
-    },
+    inject: restartUnnoticed,
   },
   {
     title: 'FLUSHALL deletes the record',
@@ -125,8 +129,7 @@ export const faultRuns: readonly FaultRun[] = [
       await fixture.sendCommand('del', 'holdfast:k')
       await fixture.sendCommand('save')
 
-      await fixture.server.kill()
-      await fixture.server.start()
+      await restartUnnoticed(fixture)
     },
   },
   {
