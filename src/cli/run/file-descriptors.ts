@@ -2,6 +2,7 @@
 // of `make`. The user's command must inherit these descriptors too. Node closes them in a child process unless the
 // option `stdio` lists them, so this file finds them and builds that option.
 import { existsSync, readdirSync, readlinkSync } from 'node:fs'
+import { IS_BUN_OR_DENO } from './runtime.js'
 
 /**
  * Lists the inherited descriptors (Linux only). Call this function before the process opens any file.
@@ -12,7 +13,8 @@ import { existsSync, readdirSync, readlinkSync } from 'node:fs'
  * gets "Bad file descriptor". Numbering the descriptors consecutively from 3 avoids that.
  */
 export function listInheritedDescriptors(): number[] {
-  if (!existsSync('/proc/self/fd')) return []
+  // Without --allow-all, Deno throws for /proc, which would crash the CLI before it can ask for Node.
+  if (IS_BUN_OR_DENO || !existsSync('/proc/self/fd')) return []
 
   const targetByFd = new Map<number, string>()
   for (const name of readdirSync('/proc/self/fd')) {
