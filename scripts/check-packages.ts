@@ -1,6 +1,6 @@
 // Catches packaging mistakes that tests of the source cannot see. It installs the packages from a clean clone into new
 // projects, using the commands in the READMEs. It then compiles programs against them with several TypeScript versions
-// and settings, and runs them on Node, Jest and Bun.
+// and settings, and runs them on Node and Jest. scripts/runtimes.ts covers other runtimes.
 // With the argument `git`, it checks only the installation from git. The `releases` part of the soak runs it that way.
 import { execFile, execFileSync } from 'node:child_process'
 import {
@@ -17,8 +17,6 @@ import {
 import { availableParallelism, tmpdir } from 'node:os'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { PostgresServer } from '../test/servers/postgres.js'
-import { RedisServer } from '../test/servers/redis.js'
 
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const clients = join(root, 'test/clients')
@@ -61,7 +59,6 @@ const JEST = ['jest@30.5.2', 'ts-jest@29.4.16', 'typescript@5.9.3']
 const NEWEST_NODE = 'node@26.15.1'
 const NEWEST_NPM = 'npm@12.2.3'
 const TRACER = join(clients, 'oldest/node_modules/@vercel/nft')
-const BUN = 'bun@1.5.0'
 
 /** Has SQLite built in. With `--no-experimental-sqlite`, it needs an installed driver, as Node 20 does. */
 const NODE_22 = join(clients, 'node_modules/.bin/node')
@@ -197,7 +194,6 @@ async function checkInstallFromTarball(repository: string): Promise<void> {
     runQuickStart('from the tarball, with an installed driver', NODE_22, userProject, '--no-experimental-sqlite'),
     checkTracedDeployment(userProject),
     checkJest(tarballPath('holdfast')),
-    checkBun(tarballPath('holdfast')),
     ...Object.keys(COMPILERS).map((version) => compilePrograms(userProject, version)),
     ...COMPILER_SETTINGS.map((settings) => compileEntries(userProject, settings)),
     run(
@@ -275,30 +271,6 @@ async function checkJest(tarball: string): Promise<void> {
   const jest = ['node_modules/jest/bin/jest.js', '--preset=ts-jest', `--cacheDirectory=${join(userProject, 'cache')}`]
   await run(`Jest on Node ${process.versions.node}`, process.execPath, jest, userProject)
   await run(`Jest on ${NEWEST_NODE}`, join(userProject, 'node_modules/.bin/node'), jest, userProject)
-}
-
-async function checkBun(tarball: string): Promise<void> {
-  const userProject = createProject('bun-user')
-  await run(
-    'npm install of Bun',
-    'npm',
-    ['install', tarball, BUN, ...withVersionsFrom(root, ['ioredis', 'pg'])],
-    userProject,
-  )
-  const bun = join(userProject, 'node_modules/.bin/bun')
-  await runQuickStart('on Bun', bun, userProject)
-
-  cpSync(join(clients, 'runtimes/bun.mjs'), join(userProject, 'stores.mjs'))
-  const redis = await RedisServer.start()
-  try {
-    const postgres = await PostgresServer.start()
-    const args = ['stores.mjs', `${redis.port}`, postgres.url]
-    await run('a Redis lock, the cache and a Postgres fence on Bun', bun, args, userProject).finally(() =>
-      postgres.stop(),
-    )
-  } finally {
-    await redis.stop()
-  }
 }
 
 function assertShowsUsage(output: string): void {
@@ -383,8 +355,8 @@ async function tryRun(
   else runningCommands++
 
   const startedAt = performance.now()
-  // npm uses its cache without asking the registry again, and Bun sends no crash reports.
-  const env = { ...process.env, npm_config_prefer_offline: 'true', DO_NOT_TRACK: '1', ...variables }
+  // npm uses its cache without asking the registry again.
+  const env = { ...process.env, npm_config_prefer_offline: 'true', ...variables }
   const outcome = await new Promise<{ failed: boolean; output: string }>((resolve) => {
     execFile(command, args, { cwd, env, maxBuffer: 2 ** 28 }, (error, stdout, stderr) =>
       resolve({ failed: error !== null, output: stdout + stderr }),

@@ -52,12 +52,17 @@ export class Job {
   }
 
   /** Runs the test runner with these options, and copies its counts into `summary`. */
-  async test(options: readonly string[], env?: NodeJS.ProcessEnv): Promise<void> {
+  test(options: readonly string[], env?: NodeJS.ProcessEnv): Promise<void> {
+    const reporters = ['--reporter=default', '--reporter=./test/runner/summary.ts']
+    return this.collect(['npx', 'vitest', 'run', ...options, ...reporters], env)
+  }
+
+  /** Runs a command that writes its counts to the file in HOLDFAST_TEST_SUMMARY, and copies them into `summary`. */
+  async collect(command: readonly string[], env?: NodeJS.ProcessEnv): Promise<void> {
     const summaryPath = join(ROOT, `.cache/summary-${this.name}.json`)
     mkdirSync(join(ROOT, '.cache'), { recursive: true })
     rmSync(summaryPath, { force: true })
 
-    const command = ['npx', 'vitest', 'run', ...options, '--reporter=default', '--reporter=./test/runner/summary.ts']
     const hasPassed = await this.run(command, { env: { ...env, HOLDFAST_TEST_SUMMARY: summaryPath } })
     if (existsSync(summaryPath)) Object.assign(this.summary, JSON.parse(readFileSync(summaryPath, 'utf8')))
 

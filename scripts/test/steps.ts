@@ -205,6 +205,18 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
       },
     ],
   ],
+  // The conformance cases have real deadlines, so this step does not share the machine with the compilers above.
+  [
+    [
+      {
+        name: 'runtimes',
+        about: 'the tarball on Bun, Deno and workerd, which it downloads',
+        size: 'full',
+        needs: ['servers', 'build'],
+        run: (job) => job.collect(['npx', 'tsx', 'scripts/runtimes.ts']),
+      },
+    ],
+  ],
   [
     [
       {
