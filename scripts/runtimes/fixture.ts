@@ -52,8 +52,7 @@ export class Fixture {
   }
 
   async close(): Promise<void> {
-    for (const program of this.programs) program.kill('SIGKILL')
-    await Promise.all([...this.programs.map((program) => program.waitForExit()), this.pool.end()])
+    await Promise.all([...this.programs.map((program) => program.destroy()), this.pool.end()])
   }
 }
 
@@ -71,6 +70,13 @@ export class Program {
 
   kill(signal: NodeJS.Signals): void {
     this.#child.kill(signal)
+  }
+
+  async destroy(): Promise<void> {
+    this.kill('SIGKILL')
+    // A child of the program could keep these pipes open.
+    for (const stream of [this.#child.stdout, this.#child.stderr]) stream?.destroy()
+    await this.waitForExit()
   }
 
   async waitForOutput(pattern: RegExp): Promise<void> {
