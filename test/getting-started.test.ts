@@ -5,7 +5,7 @@ import { once } from 'node:events'
 import { text } from 'node:stream/consumers'
 import ts from 'typescript'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { SET_UP_PAGE } from '../scripts/examples/found.js'
+import { docExamples, readPostgresSetUps, SET_UP_PAGE } from '../scripts/examples/found.js'
 import { DATABASES, hasCache, modulesOf } from '../scripts/examples/set-up.js'
 import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
 import { waitUntilNotListening } from './servers/keep-alive.js'
@@ -107,6 +107,18 @@ cache.close = () => Promise.reject(new Error('undelivered'))
 await closeHoldfast()
 console.log('closed')`
 
+/** Uses the lock store, the records and the fence, and prints where their main tables were created. */
+const TABLE_SCHEMAS_PROGRAM = `
+import { closeHoldfast, fence, leases, pool, records } from './leases.mjs'
+
+await records.install()
+await leases.hold('prices', ({ grant }) => fence.transaction(pool, grant))
+const { rows } = await pool.query(
+  "select schemaname || '.' || tablename as name from pg_tables where tablename ~ '^holdfast_(fence|lease|record)$' order by 1",
+)
+await closeHoldfast()
+console.log(...rows.map(({ name }) => name))`
+
 const CRON_PROGRAM = `
 import { leases } from './leases.mjs'
 import './report.mjs'
@@ -147,6 +159,36 @@ beforeAll(async () => {
   }
 
   return () => Promise.all(servers.map((server) => server.stop()))
+})
+
+describe('the setup modules for Postgres', () => {
+  const { withoutCache, withCache } = readPostgresSetUps()
+
+  it('the module with a cache contains every line of the shorter one', () => {
+    expect(withCache.code.split('\n')).toEqual(expect.arrayContaining(withoutCache.code.split('\n')))
+  })
+
+  // Earlier releases printed this module without a schema. With another one, copying it again would move the locks.
+  it('the module keeps the locks, the records and the fence in the schema public', async () => {
+    await postgres.sql('create database schemas')
+    const programs = new PagePrograms(postgres, SET_UP_PAGE)
+    onTestFinished(() => programs.remove())
+    programs.write('tables', TABLE_SCHEMAS_PROGRAM)
+    const DATABASE_URL = new URL('/schemas', postgres.url).href
+
+    const output = await runToCompletion(programs.start('tables', { ...databaseUrls, DATABASE_URL }))
+
+    expect(output).toBe('public.holdfast_fence public.holdfast_lease public.holdfast_record\n')
+  })
+
+  // A second fence could be in another schema, and would then accept writes that the first one rejects.
+  it('no guide creates its own Postgres fence', () => {
+    const creators = docExamples.filter(
+      ({ from, name, code }) => from.startsWith('docs/guides/') && name !== 'leases' && /= postgresFence\(/.test(code),
+    )
+
+    expect(creators.map(({ from }) => from)).toEqual([])
+  })
 })
 
 // The default `loadTimeoutMs` is 5 seconds, so the example has to raise it.

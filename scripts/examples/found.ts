@@ -69,12 +69,23 @@ function applyDiff(code: string, diff: string, from: string): string {
 
 const isSetUp = ({ name }: Example): boolean => name === 'leases'
 
-/** Returns the `leases.mjs` for Postgres, with the cache if `page` imports one. */
+/** Returns the two variants of `leases.mjs` for Postgres. */
+export function readPostgresSetUps(): { withoutCache: Example; withCache: Example } {
+  const [withoutCache, withCache] = parseExamples(read(SET_UP_PAGE), SET_UP_PAGE)
+    .filter(({ code }) => code.startsWith('// leases.mjs\n') && code.includes('postgresStore('))
+    .map((example) => ({ ...example, name: 'leases', cleanUp: '' }))
+  if (withoutCache === undefined || withCache === undefined)
+    throw new Error(`${SET_UP_PAGE} must print a leases.mjs for Postgres, and then one with a cache`)
+  return { withoutCache, withCache }
+}
+
+/** Matches an import of the `cache` of `leases.mjs`, or a diff that changes it. */
+const CACHE_USE = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'|^-export const cache\b/m
+
+/** Returns the `leases.mjs` for Postgres, with the cache if `page` uses one. */
 export function setUpFor(page: string): Example {
-  const [withoutCache, withCache] = parseExamples(read(SET_UP_PAGE), SET_UP_PAGE).filter(isSetUp)
-  const setUp = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'/m.test(read(page)) ? withCache : withoutCache
-  if (setUp === undefined) throw new Error(`${SET_UP_PAGE} does not print the leases.mjs that ${page} needs`)
-  return setUp
+  const { withoutCache, withCache } = readPostgresSetUps()
+  return CACHE_USE.test(read(page)) ? withCache : withoutCache
 }
 
 /** Matches a code block (capturing its language, marks and code), or else a clean-up comment (capturing its code). */

@@ -23,7 +23,8 @@ export function modulesOf(page: string, database: Database = 'postgres'): Record
   const pageModules = Object.fromEntries(
     docExamples.filter(({ from }) => from === page).map(({ name, code }) => [name, code]),
   )
-  const leases = database === 'postgres' ? (pageModules.leases ?? setUpFor(page).code) : OTHER_SET_UPS[database]
+  const ownSetUp = page === SET_UP_PAGE ? undefined : pageModules.leases
+  const leases = database === 'postgres' ? (ownSetUp ?? setUpFor(page).code) : OTHER_SET_UPS[database]
   if (leases === undefined) throw new Error(`no page prints a leases.mjs for ${database}`)
   return { redis, shutdown, ...pageModules, leases }
 }

@@ -3,7 +3,7 @@
 import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileFolder } from './compiler.js'
-import { OUTPUT_FOLDER, root, SET_UP_PAGE } from './found.js'
+import { OUTPUT_FOLDER, readPostgresSetUps, root, SET_UP_PAGE } from './found.js'
 import { DATABASES, hasCache, modulesOf } from './set-up.js'
 
 /** `tsc --init` turns these on, besides `strict`. */
@@ -19,6 +19,7 @@ export function checkStrictTypes(): void {
     }
   }
 
+  writeFileSync(join(folder, 'leases-without-cache.mts'), readPostgresSetUps().withoutCache.code)
   copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
   compileFolder(folder, ['**/*.mts'], { ...STRICTER, noEmit: true })
   console.log(`${SET_UP_PAGE} compiles as strict TypeScript`)
