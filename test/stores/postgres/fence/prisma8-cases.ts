@@ -1,4 +1,10 @@
 // The cases that only Prisma 8 has: how its objects are recognized, and the traps that docs/guides/prisma.md lists.
+//
+// Two more behaviours of Prisma 8 have no test:
+// - An approved `db update` drops Holdfast's tables, unless its plan includes `holdfast_lease`. Holdfast's functions
+//   depend on that table, so the update then fails and every table survives.
+// - If the next holder closes a stalled transaction's connection, that transaction rejects with
+//   `RUNTIME.TRANSACTION_ROLLBACK_FAILED`, whose `cause` is the original error.
 
 import { createPool } from 'mysql2/promise'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
