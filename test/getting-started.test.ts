@@ -55,8 +55,8 @@ await import('./listen.mjs')`
 /** Pays the `ORDERS` one by one. The provider loses its first response, and always declines `payment:no-funds`. */
 const PAYMENTS_PROGRAM = `
 import { closeHoldfast } from './leases.mjs'
-import { pay } from './pay.mjs'
 
+const { pay } = await import(process.env.PAY_MODULE)
 const keys = []
 globalThis.charge = async (amount, { idempotencyKey }) => {
   if (keys.push(idempotencyKey) === 1) throw new Error('timeout')
@@ -127,10 +127,16 @@ globalThis.writeReport = (time) => process.send(time.toISOString())
 const scheduledFor = new Date('2020-01-01T02:00Z')
 while (!(await leases.runNow('report', { scheduledFor }).catch(() => false)));`
 
-/** Returns the page's code block that contains `call`, compiled to JavaScript. */
-function findExample(call: string): string {
-  const example = Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes(call)) ?? ''
+/** Returns the code block of `page` that contains `call`, compiled to JavaScript. */
+function findExample(call: string, page = SET_UP_PAGE): string {
+  const example = Object.values(modulesOf(page)).find((code) => code.includes(call)) ?? ''
   return ts.transpile(example, { target: ts.ScriptTarget.ESNext })
+}
+
+/** Returns the payment example with the key that "Declined payments" recommends for it. */
+function buildPayWithDeclines(): string {
+  const pay = findExample('function pay(').replace("keyOf('payment', order.id)", 'paymentKey(order)')
+  return pay + findExample('function paymentKey(', 'docs/guides/idempotency.md').replace(/^import .*/, '')
 }
 
 /** Returns the output of a script, which must exit by itself with `expectedExitCode`. */
@@ -207,9 +213,15 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
   const start = (name: string) => programs.start(name, databaseUrls)
 
   /** Calls `pay` for each value of the order's `declines` column. Returns the provider's keys and the results. */
-  async function payRepeatedly(orderId: number | string, declinesValues: readonly unknown[]): Promise<unknown> {
+  async function payRepeatedly(
+    module: string,
+    orderId: number | string,
+    declinesValues: readonly unknown[],
+  ): Promise<unknown> {
     const ORDERS = JSON.stringify(declinesValues.map((declines) => ({ id: orderId, cents: 100, declines })))
-    return JSON.parse(await runToCompletion(programs.start('payments', { ...databaseUrls, ORDERS })))
+    return JSON.parse(
+      await runToCompletion(programs.start('payments', { ...databaseUrls, ORDERS, PAY_MODULE: `./${module}.mjs` })),
+    )
   }
 
   beforeAll(() => {
@@ -218,6 +230,7 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
     programs.write('listen', findExample('app.listen('))
     programs.write('server', SERVER_PROGRAM)
     programs.write('pay', findExample('function pay('))
+    programs.write('pay-with-declines', buildPayWithDeclines())
     programs.write('payments', PAYMENTS_PROGRAM)
     programs.write('users', findExample('cache.namespace('))
     programs.write('rename', RENAME_USER_PROGRAM)
@@ -280,15 +293,21 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
 
   // Users of this example from earlier releases have paid orders under this key. If the example changed the key, an
   // updated application would charge those orders again.
-  it('an order without declines has the key payment:ID, which is sent again only after a lost response', async () => {
-    expect(await payRepeatedly(7, [undefined, 0, null, '0'])).toEqual({
-      keys: ['payment:7', 'payment:7'],
-      results: ['timeout', 100, 100, 100],
-    })
-  })
+  it.each([
+    ['pay', 7],
+    ['pay-with-declines', 8],
+  ])(
+    '%s: an order without declines has the key payment:ID, sent again only after a lost response',
+    async (module, id) => {
+      expect(await payRepeatedly(module, id, [undefined, 0, null, '0'])).toEqual({
+        keys: [`payment:${id}`, `payment:${id}`],
+        results: ['timeout', 100, 100, 100],
+      })
+    },
+  )
 
   it('a declined order is paid once, under a new key', async () => {
-    expect(await payRepeatedly('no-funds', [0, 0, 1, '1'])).toEqual({
+    expect(await payRepeatedly('pay-with-declines', 'no-funds', [0, 0, 1, '1'])).toEqual({
       keys: ['payment:no-funds', 'payment:no-funds', 'payment:no-funds:1'],
       results: ['timeout', 'declined', 100, 100],
     })
