@@ -108,3 +108,10 @@ it('a Proxy may return a function for each member that the store does not have',
 
   expect(await client({ store }).hold('k', () => 'done')).toBe('done')
 })
+
+it('a wrapper may make listen asynchronous', async () => {
+  const { client, store } = createReconnectingFixture()
+  const listen = async (listener: () => void) => store.reconnects?.listen(listener)
+
+  expect(await client({ store: { ...store, reconnects: { listen } as never } }).hold('k', () => 'done')).toBe('done')
+})
