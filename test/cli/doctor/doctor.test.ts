@@ -137,10 +137,10 @@ describe('doctor on a single Redis server', () => {
 
     const usedBytes = Number(/used_memory:(\d+)/.exec(await redisCli(server.port, 'info', 'memory'))?.[1])
     await changeSetting('maxmemory', String(usedBytes + 20_000))
-    const { level, advice } = (await runDoctor()).getFinding('maxmemory')
-    expect(level).toBe('warning')
-    expect(advice).toContain('cannot grant leases')
-    expect(advice, 'a full server still renews leases').not.toContain('renew')
+    const finding = (await runDoctor()).getFinding('maxmemory')
+    expect(finding?.level).toBe('warning')
+    expect(finding?.advice).toContain('cannot grant leases')
+    expect(finding?.advice, 'a full server still renews leases').not.toContain('renew')
   })
 
   it('compares the connected replicas with the required ones, and rejects a replica as the store', async () => {
