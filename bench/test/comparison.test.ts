@@ -64,6 +64,10 @@ describe('rendering results', () => {
     expect(renderPage()).toContain('| **Passes on defaults** | 2 | 0 to 1 | 0 |\n| **Passes when tuned** | 2 | 1 | 3 |')
   })
 
+  it('the table of locks counts the tests that apply to each library', () => {
+    expect(renderPage()).toContain('| **Tests that apply** | 3 | 2 | 3 |')
+  })
+
   it('the time with two holders is a range over the runs, and is not rounded to zero', () => {
     expect(renderPage()).toContain('| Holdfast 1.0 | 0.003 s to 4.6 s | 0.9 s |')
   })
