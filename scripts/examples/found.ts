@@ -17,7 +17,7 @@
 // test/cli/examples.test.ts runs the `holdfast` lines of sh blocks.
 import { execFileSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
-import { dirname, join, resolve } from 'node:path'
+import { basename, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
 export const root = resolve(dirname(fileURLToPath(import.meta.url)), '../..')
@@ -149,9 +149,25 @@ const files = execFileSync('git', ['ls-files', '--cached', '--others', '--exclud
   .filter((path) => path !== '' && existsSync(join(root, path)))
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
 
+/** A module such as examples/oauth/oauth.mjs counts as an example of the README beside it. */
+const exampleModules = files
+  .filter((path) => /^examples\/[^/]+\/[^/]+\.mjs$/.test(path))
+  .map(
+    (path): Example => ({
+      from: `${dirname(path)}/README.md`,
+      name: basename(path, '.mjs'),
+      language: 'js',
+      code: read(path),
+      cleanUp: '',
+      isServer: false,
+      untilSignal: false,
+    }),
+  )
+
 export const docExamples = files
   .filter((path) => path.endsWith('.md'))
   .flatMap((path) => parseExamples(read(path), path))
+  .concat(exampleModules)
 
 /** Joins the sql blocks of a page into one script. */
 export const sqlOf = (page: string): string =>
