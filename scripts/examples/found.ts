@@ -57,9 +57,7 @@ function applyDiff(code: string, diff: string, from: string): string {
       lines.splice(position++, 0, line)
       continue
     }
-    // The diff in docs/guides/platforms.md leaves out the `schema` option, and tells its reader to keep that.
-    const matches = (candidate: string) => candidate === line || candidate.replace(', { schema }', '') === line
-    position = lines.findIndex((candidate, index) => index >= position && matches(candidate))
+    position = lines.indexOf(line, position)
     if (position === -1) throw new Error(`${from}: the example that this diff changes has no line "${line}"`)
     if (change.startsWith('-')) lines.splice(position, 1)
     else position++
