@@ -8,7 +8,7 @@ import { ROOT } from '../../runner/projects.js'
 /** The commits of the latest release and, because users can skip releases, of the oldest in this major version. */
 export const RELEASES: Readonly<Record<string, string>> = {
   '1.0.0': '2be74211423c13cc61d71eb181788151896e56e6',
-  '1.9.1': 'b68a0f7dde52f5e24d5ebc0bee77515e9a434ac0',
+  '1.10.0': '8eedde55b1123e7daa09ac1b9d1cf405e27e19e9',
 }
 
 /** The module that opens each lease store. Every build has a copy, which imports that build. */
