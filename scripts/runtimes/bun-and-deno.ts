@@ -49,11 +49,9 @@ async function checkReadme(fixture: Fixture, start: Start): Promise<void> {
   const holder = start(fixture, 'job.mjs')
   await holder.waitForOutput(/^working$/m)
 
-  // The script works for ten seconds. Freezing it extends that to the lease's TTL, for a slow second process.
-  holder.kill('SIGSTOP')
+  // The holder works for ten seconds. Do not freeze it to gain time: a frozen Deno can keep its code cache locked, so
+  // that the second process only starts after the lease has expired.
   assert.match(await start(fixture, 'job.mjs').waitForSuccess(), /^skipped: .+ is working$/m)
-
-  holder.kill('SIGCONT')
   await holder.waitForSuccess()
 }
 
