@@ -419,6 +419,31 @@ describe('following a log', () => {
     },
   )
 
+  it('a follower that stays on a retired primary makes a slow reader clear the cache only once', async () => {
+    const { clock, store, cache, handlers } = await setUp()
+    const changes: RowChange[] = []
+    const source = createChangeSource(changes)
+    await cache.follow(source, handlers)
+    const strandedSource = createChangeSource([])
+    const strandedCache = openCache({ clock, store })
+    strandedCache.namespace('users')
+    await strandedCache.follow(strandedSource, handlers)
+    strandedSource.read.mockResolvedValue(undefined)
+    strandedSource.end.mockRejectedValue(new Error('read-only'))
+
+    // Each read takes so long that the other follower tries to take over.
+    const read = source.read.getMockImplementation() as typeof source.read
+    source.read.mockImplementation((position) => sleep(clock, 3_000).then(() => read(position)))
+    for (let i = 0; i < 10; i++) {
+      changes.push({ table: 'users', row: { id: i } })
+      await clock.advance(6_000)
+    }
+    source.read.mockImplementation(read)
+    await clock.advance(6_000)
+
+    expect(cache.eventTypes()).toEqual(['changes-lost'])
+  })
+
   it('a follower inspects the tables at the start and every 30 seconds, not at each poll', async () => {
     const { clock, cache, handlers } = await setUp()
     const source = createChangeSource([])
