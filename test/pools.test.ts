@@ -66,7 +66,8 @@ it('no application pool sets connectionTimeoutMillis, which would also limit the
 })
 
 it('each pool in the docs and the example applications reads DATABASE_URL', () => {
-  const locations = findPoolLocations((pool) => !pool.options.includes('process.env.DATABASE_URL'))
+  // Cloudflare Workers passes each request an `env` object instead of `process.env`.
+  const locations = findPoolLocations((pool) => !pool.options.includes('env.DATABASE_URL'))
 
   expect(locations.filter((location) => !location.startsWith('src/'))).toEqual([])
 })
