@@ -241,7 +241,7 @@ describe('doctor as a Redis user with limited permissions', () => {
   it.each([
     ['-evalsha', /cannot acquire, join the queue, .*inspect/],
     ['-subscribe', /cannot subscribe$/],
-    ['-publish', /cannot .*release to a waiter/],
+    ['-publish', /cannot wake a waiter$/],
     ['-scan', /cannot list$/],
     ['-time', /cannot acquire/],
     ['resetchannels', /cannot .*subscribe/],
@@ -360,6 +360,7 @@ describe("doctor's findings for fake readings", () => {
       prefix: '',
       send: async () => 'me',
       replicas: 0,
+      publish: async () => {},
       remove: async () => {},
     })
     await store.close()

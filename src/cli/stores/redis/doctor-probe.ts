@@ -17,6 +17,7 @@ export interface PermissionProbeOptions {
   readonly send: SendCommand
   /** The store's option `replicas`. */
   readonly replicas: number
+  publish(channel: string): Promise<unknown>
   remove(names: readonly string[]): Promise<unknown>
 }
 
@@ -25,6 +26,7 @@ export async function redisPermissionsFinding({
   prefix,
   send,
   replicas,
+  publish,
   remove,
 }: PermissionProbeOptions): Promise<Finding> {
   const key = `holdfast-doctor-${randomBytes(6).toString('hex')}`
@@ -46,6 +48,8 @@ export async function redisPermissionsFinding({
     ['renew', () => store.renew([{ ...grant, ttlMs: TTL_MS }])],
     ['inspect', () => store.inspect(key)],
     ['release to a waiter', () => store.release(grant)],
+    // A release succeeds even if it may not publish.
+    ['wake a waiter', () => publish(prefix + key)],
     // Without waiters, a release uses different Redis commands.
     [
       'release',

@@ -61,8 +61,9 @@ export async function diagnoseRedis(
       Promise.all(
         [...names, ...names.flatMap(tokenFloorKeys)].filter(Boolean).map((name) => connection.send(name, 'del', name)),
       )
+    const { publish } = connection
     findings.push(
-      await redisPermissionsFinding({ store, prefix: probePrefix, send: firstServer.send, replicas, remove }),
+      await redisPermissionsFinding({ store, prefix: probePrefix, send: firstServer.send, replicas, publish, remove }),
     )
   } finally {
     await store.close()
