@@ -7,6 +7,7 @@ it.each([
   ['test/cli/run/signals.test.ts', 'processes'],
   ['test/cache/adapters/typeorm-sqlite.test.ts', 'processes'],
   ['test/core/warnings.test.ts', 'unit-isolated'],
+  ['test/cache/async-slot.test.ts', 'unit-isolated'],
   ['test/stores/kubernetes/driver/auth-failures.test.ts', 'unit'],
   ['test/tasks/schedule/cron.test.ts', 'unit-isolated'],
   ['test/tasks/schedule/cron-search.test.ts', 'unit-isolated'],

@@ -72,7 +72,7 @@ const STARTS_PROCESS = /from 'node:(child_process|worker_threads)'|clients\/((la
 
 /** Code that changes or counts the state of its process, such as the printed warnings or the loaded modules. */
 const GLOBAL_STATE =
-  /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
+  /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math|AsyncLocalStorage)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
 
 /** This helper captures only the warnings that one test provokes, so it needs no process of its own. */
 const SAFE_TO_SHARE = /^test\/core\/expected-warnings\.ts$/
