@@ -49,7 +49,15 @@ export async function runAsOuterTransaction<T>(
     return await enclosingTransactions.run([...(enclosingTransactions.getStore() ?? []), outer], work)
   } finally {
     markReturned()
-    if (--runningCount === 0) enclosingTransactions.disable()
+    if (--runningCount === 0) disableTracking()
+  }
+}
+
+function disableTracking(): void {
+  try {
+    enclosingTransactions.disable()
+  } catch {
+    // Cloudflare Workers does not implement `disable`. Only speed depends on it.
   }
 }
 

@@ -3,8 +3,9 @@
 // a lagging node. So each fenced transaction writes the fence's row, and a holder's transactions cannot overlap.
 //
 // Each stale write that was once possible has a test in the full run, on Galera. The rest runs only in the soak.
+import { AsyncLocalStorage } from 'node:async_hooks'
 import type { Pool, PoolConnection } from 'mysql2/promise'
-import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
@@ -255,6 +256,18 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     await laterTransaction
 
     expect((await readHistory(grant.key)).rowsSeen).toEqual([0, 1])
+  })
+
+  it('a fenced transaction commits if AsyncLocalStorage cannot be disabled, as on Cloudflare Workers', async () => {
+    const disable = vi.spyOn(AsyncLocalStorage.prototype, 'disable').mockImplementation(() => {
+      throw new Error('asyncLocalStorage.disable() is not implemented')
+    })
+    onTestFinished(() => disable.mockRestore())
+    const grant = makeGrant(uniqueName(), 'a')
+
+    await fence.transaction(fixture.createPool(0), grant, appendHistory(grant))
+
+    expect((await readHistory(grant.key)).rowsSeen).toEqual([0])
   })
 
   // Only `fence.transaction` can detect nesting, because it calls the application's function itself.
