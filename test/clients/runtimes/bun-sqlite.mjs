@@ -1,6 +1,9 @@
 // Runs on Bun. Uses bun:sqlite for the conformance suite, a fence and idempotency records, and prunes their tables.
+// Also recovers from a deleted write-ahead log.
 import { Database } from 'bun:sqlite'
 import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { copyFileSync, existsSync } from 'node:fs'
 import { createLeases, StaleTokenError } from 'holdfast'
 import { once, onceInTransaction } from 'holdfast/idempotency'
 import { sqliteFence, sqliteRecords, sqliteStore, sqliteTransactionRecords } from 'holdfast/sqlite'
@@ -36,5 +39,34 @@ const records = sqliteRecords({ path: 'records.db', Database })
 assert.equal(await once(records, options, () => 'paid'), 'paid')
 assert.equal(await once(records, options, () => 'paid again'), 'paid')
 await records.close()
+
+const READ_KEYS_SCRIPT = `
+  const db = new (require('bun:sqlite').Database)('copied.db')
+  const keys = db.prepare('SELECT key FROM holdfast_lease ORDER BY key')
+  console.log(keys.values().join())
+  keys.finalize()
+  db.close()`
+const readKeysInOtherProcess = () => String(execFileSync(process.execPath, ['-e', READ_KEYS_SCRIPT])).trim()
+
+const copiedStore = sqliteStore({ path: 'copied.db', Database })
+const acquire = (key) => copiedStore.acquire({ key, claim: key, holder: 'bun', ttlMs: 30_000 })
+await acquire('before')
+for (const suffix of ['', '-wal', '-shm']) copyFileSync(`copied.db${suffix}`, `backup.db${suffix}`)
+readKeysInOtherProcess()
+assert.ok(!existsSync('copied.db-wal'), 'the other process should have deleted the log')
+
+// Bun closes the old connection only when its statements are collected. Until then, calls fail.
+for (let attempt = 1; ; attempt++) {
+  try {
+    await acquire('after')
+    break
+  } catch (error) {
+    if (attempt === 100 || !/-wal was deleted while in use/.test(error.message)) throw error
+    await new Promise(setImmediate)
+    Bun.gc(true)
+  }
+}
+assert.equal(readKeysInOtherProcess(), 'after,before')
+await copiedStore.close()
 
 console.log(counts)

@@ -7,6 +7,7 @@ import { beforeAll, describe, it } from 'vitest'
 import type { SqliteDatabaseClass } from '../../../src/stores/sqlite/index.js'
 import { busyCases } from './driver/busy-cases.js'
 import { clockOffsetCases } from './driver/clock-offset-cases.js'
+import { deletedLogCases } from './driver/deleted-log-cases.js'
 import { healingCases } from './driver/healing-cases.js'
 import { expectClientsInstalled, loadDriver, NEWER_NODE_PATH } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
@@ -21,6 +22,7 @@ const suites = [
   ['BUSY errors', busyCases],
   ['fence', fenceCases],
   ['table repair', healingCases],
+  ['deleted log', deletedLogCases],
   ['clock offset', clockOffsetCases],
   ['pruning', pruningCases],
   ['fast path', fastPathCases],

@@ -3,6 +3,7 @@
 
 import { busyCases } from './driver/busy-cases.js'
 import { clockOffsetCases } from './driver/clock-offset-cases.js'
+import { deletedLogCases } from './driver/deleted-log-cases.js'
 import { healingCases } from './driver/healing-cases.js'
 import { type DriverName, loadDriver } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
@@ -22,6 +23,7 @@ for (const [suite, cases] of [
   ['BUSY errors', busyCases],
   ['fence', fenceCases],
   ['table repair', healingCases],
+  ['deleted log', deletedLogCases],
   ['clock offset', clockOffsetCases],
   ['pruning', pruningCases],
   ['fast path', fastPathCases],

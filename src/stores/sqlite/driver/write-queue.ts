@@ -12,7 +12,8 @@ import { ClosedError, HoldfastError, StoreError } from '../../../core/errors.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import type { ConnectionManager, FileConnection } from './connection.js'
+import type { FileConnection } from './connection.js'
+import type { ConnectionManager } from './connection-manager.js'
 import { isBusy, isRetryable, outcomeAfterError, toStoreError } from './failure.js'
 
 /** How long a call without a timeout waits for the lock. */

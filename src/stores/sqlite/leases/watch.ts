@@ -4,7 +4,7 @@
 import type { Clock } from '../../../core/clock.js'
 import { type KeyState, mayBeFree } from '../../../protocol/protocol.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
-import type { ConnectionManager } from '../driver/connection.js'
+import type { ConnectionManager } from '../driver/connection-manager.js'
 
 export const createWatches = (connections: ConnectionManager, clock: Clock): PolledWatches =>
   new PolledWatches({
