@@ -115,6 +115,7 @@ export const versionFolder = (name: string, version: number | string): string =>
 const CONDITIONS = {
   root: (): boolean => process.getuid?.() === 0,
   linux: (): boolean => process.platform === 'linux',
+  namespaces: (): boolean => spawnSync('unshare', ['--map-root-user', '--mount', 'true']).status === 0,
   '/dev/full': (): boolean => existsSync('/dev/full'),
 }
 

@@ -51,7 +51,7 @@ export interface StoreConnection {
   doctor(): Promise<Finding[]>
   /** Compares the server's clock with this machine's. Returns undefined if the server forbids that. */
   clock?(): Promise<ClockReading | undefined>
-  /** If true, `doctor` waits for the connections itself, and reports unreachable servers as findings. */
+  /** If true, `doctor` needs no `ready`: it reports an unusable store as a finding. */
   readonly doctorWhenDown?: boolean
 }
 

@@ -6,7 +6,6 @@ import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { redisPermissionsFinding } from '../../../src/cli/stores/redis/doctor-probe.js'
 import { serverFindings } from '../../../src/cli/stores/redis/doctor-server.js'
 import { clusterFindings, sentinelFindings } from '../../../src/cli/stores/redis/doctor-topology.js'
-import { detectFileSystemType } from '../../../src/cli/stores/sqlite/doctor.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { RedisServer, redisCli } from '../../servers/redis.js'
 import { waitUntil } from '../../servers/waiting.js'
@@ -269,21 +268,6 @@ describe('doctor on SQLite', () => {
     expect(stdout).toMatch(/ok +version +SQLite 3\./)
     expect(stdout).toMatch(/ok +journal mode +wal +G1/)
     expect(stdout).toMatch(/ file system +\w+ /)
-  })
-
-  it('detectFileSystemType uses the closest mount above a folder, and the latest of two on the same path', () => {
-    // Lines of /proc/self/mountinfo, in which \040 is a space.
-    const mounts = [
-      '1 0 8:1 / / rw - ext4 /dev/x rw',
-      '2 1 0:5 / /tmp rw shared:1 - nfs4 host:/x rw',
-      '3 1 0:6 / /tmp\\040x rw - tmpfs x rw',
-      '',
-    ].join('\n')
-
-    expect(detectFileSystemType('/', mounts)).toBe('ext4')
-    expect(detectFileSystemType('/tmp', mounts)).toBe('nfs4')
-    expect(detectFileSystemType('/usr', mounts)).toBe('ext4')
-    expect(detectFileSystemType('/tmp', `${mounts}4 2 0:7 / /tmp rw - xfs x rw\n`)).toBe('xfs')
   })
 })
 
