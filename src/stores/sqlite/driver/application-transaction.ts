@@ -5,7 +5,7 @@ import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { warn } from '../../../core/warnings.js'
 import { tablesRepairedWarning } from '../../shared/sql/schema.js'
-import { prepareReader, type SqliteDatabase } from './client.js'
+import { prepareReader, rollbackQuietly, type SqliteDatabase } from './client.js'
 import { isMissingTable } from './failure.js'
 import { warnIfCanLoseWrites } from './version.js'
 
@@ -47,13 +47,32 @@ export function checkInTransaction(db: SqliteTransactionDatabase, label: string)
   warnIfCanLoseWrites(db)
 }
 
+const isLibsql = (db: SqliteTransactionDatabase): boolean => 'sync' in db
+
 /**
  * Works around libsql: if a prepared statement fails with BUSY, libsql leaves it unfinished, and commits none of the
  * application's later writes. So this takes the write lock beforehand, or throws BUSY, with a no-op DELETE in `exec`.
  */
 export function takeWriteLock(db: SqliteTransactionDatabase, quotedTable: string): void {
-  const isLibsql = 'sync' in db // The other drivers need not pay for the statement.
-  if (isLibsql) db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
+  if (isLibsql(db)) db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
+}
+
+/** Like `takeWriteLock`, for a write that may also run outside a transaction. */
+export function withWriteLock<Result>(db: SqliteTransactionDatabase, quotedTable: string, write: () => Result): Result {
+  if (!isLibsql(db) || isInTransaction(db)) {
+    takeWriteLock(db, quotedTable)
+    return write()
+  }
+
+  db.exec('BEGIN IMMEDIATE')
+  try {
+    const result = write()
+    db.exec('COMMIT')
+    return result
+  } catch (error) {
+    rollbackQuietly(db)
+    throw error
+  }
 }
 
 interface ApplicationTable {

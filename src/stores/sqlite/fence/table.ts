@@ -3,14 +3,18 @@
 import { type FencePruneOptions, PRUNE_BATCH_SIZE, parsePruneOptions } from '../../../fence/prune.js'
 import { isOldTokenSql } from '../../shared/sql/fence.js'
 import { detectOrm } from '../../shared/sql/orms.js'
-import { quoteIdentifier, type SqliteTransactionDatabase } from '../driver/application-transaction.js'
-import { prepareReader } from '../driver/client.js'
+import { quoteIdentifier, type SqliteTransactionDatabase, withWriteLock } from '../driver/application-transaction.js'
+import { prepareReader, type RowValues } from '../driver/client.js'
 import { runThroughOrm, type SqlSteps } from '../driver/orm.js'
 
 /** 2440587.5 is the Julian day on which 1970 began. */
 const NOW_MS_SQL = "SELECT CAST(round((julianday('now') - 2440587.5) * 86400000) AS TEXT) AS ms"
 
-export function runSqlSteps<Result>(db: unknown, steps: SqlSteps<Result>): Result | Promise<Result> {
+export function runSqlSteps<Result>(
+  db: unknown,
+  quotedTable: string,
+  steps: SqlSteps<Result>,
+): Result | Promise<Result> {
   if (detectOrm(db)) return runThroughOrm(db, steps)
 
   const connection = db as SqliteTransactionDatabase
@@ -22,7 +26,8 @@ export function runSqlSteps<Result>(db: unknown, steps: SqlSteps<Result>): Resul
       connection.exec(sql)
       step = steps.next([])
     } else {
-      step = steps.next(prepareReader(connection, sql).all(...values))
+      const run = (): RowValues[] => prepareReader(connection, sql).all(...values)
+      step = steps.next(sql.startsWith('DELETE') ? withWriteLock(connection, quotedTable, run) : run())
     }
   }
   return step.value

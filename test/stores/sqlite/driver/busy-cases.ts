@@ -8,9 +8,12 @@ import {
   makeAcquireRequest,
   makeGrant,
   measureLongestBlockMs,
+  SettableClock,
   type SqliteCase,
   type SqliteFixture,
 } from '../harness.js'
+
+const YEAR_MS = 365 * 86_400_000
 
 /** Matches the error of a call that got BUSY until it timed out. */
 const isNotApplied = (error: unknown) => error instanceof StoreError && error.outcome === 'none'
@@ -37,6 +40,22 @@ function setUpLockedDatabase({ connect }: SqliteFixture) {
   return { db, blocker, calls }
 }
 
+/** The fence and the records have one old row each. */
+function setUpPrunableRows({ connect }: SqliteFixture) {
+  const db = connect()
+  const clock = new SettableClock()
+  const fence = sqliteFence()
+  const records = sqliteTransactionRecords({ clock })
+
+  db.exec('PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 0; CREATE TABLE orders (id INTEGER)')
+  const oldGrant = makeGrant('paid', 'a', (Date.now() - YEAR_MS) * 1_000)
+  fence.transaction(db, oldGrant, () => onceInTransaction(db, records, { key: 'paid', fingerprint: 'f' }, () => 1))
+  clock.shiftMs = YEAR_MS
+
+  const prune = { fence: () => fence.prune(db, { olderThanMs: YEAR_MS / 2 }), records: () => records.prune(db) }
+  return { db, blocker: connect(), prune }
+}
+
 export const busyCases: SqliteCase[] = [
   ...(['admit', 'onceInTransaction'] as const).map(
     (callName): SqliteCase => ({
@@ -52,6 +71,27 @@ export const busyCases: SqliteCase[] = [
         assert.equal(blocker.prepare('SELECT id FROM orders').all().length, 1)
       },
     }),
+  ),
+  ...(['fence', 'records'] as const).flatMap((owner) =>
+    ['inside', 'outside'].map(
+      (where): SqliteCase => ({
+        name: `the application's writes are committed after ${owner}.prune has failed with BUSY ${where} a transaction`,
+        run(fixture) {
+          const { db, blocker, prune } = setUpPrunableRows(fixture)
+          blocker.exec('BEGIN IMMEDIATE')
+          if (where === 'inside') db.exec('BEGIN')
+          assert.throws(prune[owner], /locked/)
+          if (where === 'inside') db.exec('ROLLBACK')
+          blocker.exec('COMMIT')
+
+          db.prepare('INSERT INTO orders VALUES (1)').run()
+
+          assert.equal(blocker.prepare('SELECT id FROM orders').all().length, 1)
+          assert.equal(prune[owner](), 1)
+          blocker.exec('BEGIN IMMEDIATE; COMMIT') // Throws if `prune` has kept the write lock.
+        },
+      }),
+    ),
   ),
   {
     name: 'onceInTransaction replays a result while another connection has the write lock',
