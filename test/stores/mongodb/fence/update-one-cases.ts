@@ -130,10 +130,22 @@ const MODEL_ONLY_CASES: Record<string, UpdateCase> = {
     update: () => ({ $set: { ...FAKE_DOCUMENT, $__: [], 'address.city': 'Rome' } }),
     plainUpdate: () => ({ 'address.city': 'Rome' }),
   },
-  'a discriminator that cannot store the token': {
-    giftFields: { fence: { type: Number, immutable: true } },
-    filter: { kind: 'Gift', 'box.size': '2', 'payment.kind': 'Card' },
-    update: setPaidAnd('payment.charge'),
+  'a hook that replaces $and': { hook: (query) => Object.assign(query.getFilter(), { $and: [{ count: 1 }] }) },
+  'a hook that replaces $set': {
+    hook: (query) => Object.assign(Object(query.getUpdate()), { $set: { status: 'paid' } }),
+  },
+  'a hook that replaces a pipeline': { update: () => [setPaid()], hook: (query) => query.setUpdate([setPaid()]) },
+  'a hook that casts the query, and then replaces $and': {
+    hook: (query) => Object.assign(query.cast(), { $and: [{ count: 1 }] }),
+  },
+  'a hook that wraps a filter with $text': {
+    filter: { $text: { $search: 'urgent' } },
+    hook: (query) => query.setQuery({ $and: [query.getFilter(), { count: 1 }] }),
+  },
+  'a discriminator that repeats the field for the token': {
+    giftFields: { fence: Number },
+    filter: { kind: 'Gift' },
+    update: setPaidAnd('greeting'),
   },
 }
 
@@ -231,6 +243,24 @@ export function defineUpdateOneTests(mongoose: Mongoose, getUrl: () => string): 
       await expect(order.updateFenced(olderGrant)).rejects.toThrow(StaleTokenError)
       expect(await order.read()).toEqual(expected)
     })
+  })
+
+  it.each([
+    ['is immutable', { immutable: true }, /mutable field/],
+    ['has a default', { default: 0 }, /no default/],
+    ['has a setter', { set: Math.log10 }, /no setter/],
+  ])('a model is rejected if the token field of a discriminator %s', async (_, options, message) => {
+    const order = await insertOrder({ giftFields: { fence: { type: Number, ...options } } })
+
+    await expect(order.updateFenced()).rejects.toThrow(message)
+    expect(await order.read()).toEqual(INITIAL_ORDER)
+  })
+
+  it('a model is rejected if its token field has a setter', async () => {
+    const schema = new Schema({ fence: { type: Number, set: Math.log10 } }, { autoCreate: false })
+    const Order = connection.model(uniqueName(), schema, collectionName)
+
+    await expect(fence.updateOne(Order, newerGrant, {}, setPaid())).rejects.toThrow(/no setter for the field fence/)
   })
 
   it('a spread document beside an update operator is rejected, and nothing is written', async () => {
