@@ -3,7 +3,7 @@
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { createPool } from 'mysql2/promise'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { replicationFindings } from '../../../src/cli/stores/mysql/doctor-replication.js'
 import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { mysqlStore } from '../../../src/stores/mysql/index.js'
@@ -139,6 +139,23 @@ describe('the CLI on MySQL or MariaDB', () => {
     await sql('SET GLOBAL read_only = 0')
     expect(whenReadOnly.stdout).toMatch(/problem +read_only +ON/)
     expect(whenReadOnly.code).toBe(78)
+  })
+
+  it('doctor reports a server that switches the database of each connection, until the URL names one', async () => {
+    await sql('CREATE DATABASE elsewhere')
+    await sql('CREATE USER moved') // init_connect does not apply to root
+    for (const database of ['test', 'elsewhere']) await sql(`GRANT ALL ON ${database}.* TO moved`)
+    await sql("SET GLOBAL init_connect = 'USE elsewhere'")
+    onTestFinished(async () => void (await sql("SET GLOBAL init_connect = ''")))
+    const url = `mysql://moved@127.0.0.1:${server.port}/test`
+
+    expect(await runCliInProcess(createWorkspace(), 'doctor', '--store', url)).toMatchObject({
+      code: 78,
+      stdout: expect.stringMatching(/^problem: database: .*"test" to "elsewhere".*holdfast\.database=NAME/m),
+    })
+
+    const correctedUrl = `${url}?holdfast.database=elsewhere`
+    expect(await runCliInProcess(createWorkspace(), 'doctor', '--store', correctedUrl)).toMatchObject({ code: 0 })
   })
 
   it('before the tables exist, doctor warns about a user without EXECUTE, and creates nothing', async () => {

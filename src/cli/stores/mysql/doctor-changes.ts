@@ -1,17 +1,15 @@
 // `holdfast doctor` for the MySQL triggers that record row changes for `cache.follow`. Only the change log with the
 // default name is checked, and nothing is repaired.
-import type { Pool } from 'mysql2/promise'
-import { systemClock } from '../../../core/clock.js'
 import { queryAsText, readAccounts, readInstalledTriggers } from '../../../stores/mysql/changes/catalog.js'
-import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
+import type { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 import { createCatalogExecutor } from '../sql-doctor.js'
 
 const CHECK_NAME = 'triggers of follow'
 
-export async function changeLogFinding(pool: Pool): Promise<Finding | undefined> {
-  const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock), 'a check of the triggers')
-  const triggers = await readInstalledTriggers(catalog, 'holdfast_changes')
+export async function changeLogFinding(driver: MysqlDriver): Promise<Finding | undefined> {
+  const catalog = createCatalogExecutor(driver, 'a check of the triggers')
+  const triggers = await readInstalledTriggers(catalog, undefined, 'holdfast_changes')
   if (triggers.length === 0) return undefined
 
   const definers = [...new Set(triggers.map(({ definer }) => definer))]

@@ -17,7 +17,7 @@ export async function proceduresFinding(
   const { table } = buildNames(given)
   const database = given.database ?? toText((await catalog.query('SELECT DATABASE()')).rows[0]?.[0])
   // The bodies name the database only if the store that created them had the option `database`.
-  const shipped = [{ table }, { table, database }].flatMap((names) => installationSql(buildNames(names)))
+  const shipped = [{ table }, { table, database }].flatMap((names) => installationSql(names))
   const remedy = `Updating recreates each procedure, which drops its grants and can briefly fail calls. During low traffic, as an administrator, run: ${schemaCommand(given)} | ${client} ${shellQuote(database)}`
   return routinesFinding('routines', await compareProcedures(catalog, database, shipped), remedy)
 }

@@ -6,7 +6,7 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'
 import { inspectTableAndMarker } from '../../../stores/mysql/driver/catalog.js'
-import { errorCodeOf } from '../../../stores/mysql/driver/failure.js'
+import { errorCodeOf, SwitchedDatabaseError } from '../../../stores/mysql/driver/failure.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { buildNames } from '../../../stores/mysql/driver/names.js'
 import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
@@ -31,9 +31,6 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
   const status = await readVariables(pool, 'SHOW GLOBAL STATUS')
   const clock = await measureMysqlClock(pool)
   const isReadOnly = settings.get('read_only') === 'ON'
-  const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock))
-  const { tables, hasLeaseTables } = await inspectTables(catalog, names)
-  const clientProgram = isMariaDB(settings) ? 'mariadb' : 'mysql'
 
   return [
     versionFinding(settings),
@@ -43,10 +40,7 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
       ['G1'],
       isReadOnly && problem('only the primary can grant leases: connect to it'),
     ),
-    tables,
-    hasLeaseTables ? await proceduresFinding(catalog, names, clientProgram) : undefined,
-    await changeLogFinding(pool),
-    isReadOnly ? undefined : await privilegesFinding(pool, store, names, hasLeaseTables),
+    ...(await installationFindings(pool, store, names, settings, isReadOnly)),
     isolationFinding(settings),
     finding('sql_mode', settings.get('sql_mode') || 'none'),
     finding('time_zone', `${settings.get('time_zone')} (${settings.get('system_time_zone')})`),
@@ -57,6 +51,33 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
     clockFinding(clock),
     roundTripFinding(clock),
   ].filter((row) => row !== undefined)
+}
+
+async function installationFindings(
+  pool: Pool,
+  store: MysqlStore,
+  names: MysqlNames,
+  settings: Settings,
+  isReadOnly: boolean,
+): Promise<(Finding | undefined)[]> {
+  const driver = new MysqlDriver(pool, systemClock, { database: names.database })
+  const catalog = createCatalogExecutor(driver)
+  let inspection: Awaited<ReturnType<typeof inspectTables>>
+  try {
+    inspection = await inspectTables(catalog, names)
+  } catch (error) {
+    if (!(error instanceof SwitchedDatabaseError)) throw error
+    const advice = `${error.message}. For the CLI, add ?holdfast.database=NAME to the URL`
+    return [finding('database', 'switched on connecting, as by init_connect or a proxy', ['G1'], problem(advice))]
+  }
+
+  const { tables, hasLeaseTables } = inspection
+  return [
+    tables,
+    hasLeaseTables ? await proceduresFinding(catalog, names, isMariaDB(settings) ? 'mariadb' : 'mysql') : undefined,
+    await changeLogFinding(driver),
+    isReadOnly ? undefined : await privilegesFinding(pool, store, names, hasLeaseTables),
+  ]
 }
 
 async function readVariables(pool: Pool, sql: string): Promise<Settings> {
@@ -99,7 +120,7 @@ async function inspectTables(
   const others = await Promise.allSettled([
     inspectTableAndMarker(catalog, names.database, 'holdfast_record'),
     inspectTableAndMarker(catalog, names.database, 'holdfast_fence'),
-    inspectChangeLog(catalog, { name: 'holdfast_changes', log: 'holdfast_changes_log' }),
+    inspectChangeLog(catalog, undefined, 'holdfast_changes'),
   ])
   // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
   const otherStatuses = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))

@@ -2,10 +2,10 @@
 // change log consists of triggers, the inbox table that they write row changes to, and the log table that caches read.
 import type { Executor } from '../../shared/sql/driver.js'
 import type { TablesStatus } from '../../shared/sql/schema.js'
-import { findMissingTables, listObjectNames } from '../driver/catalog.js'
+import { databaseNameSql, findMissingTables, listObjectNames } from '../driver/catalog.js'
 import { toText } from '../driver/client.js'
 import { classifyError } from '../driver/failure.js'
-import type { ChangeLogTables } from './sql.js'
+import { qualifiedName } from '../driver/names.js'
 
 /** Follows the change log's name, as in `holdfast_changes_0a1b2c3d4e5f_insert`. */
 const TRIGGER_SUFFIX = /^_[0-9a-f]{12}_(insert|update|delete)$/
@@ -34,12 +34,17 @@ export async function queryAsText(executor: Executor, sql: string): Promise<stri
   return (await executor.query(sql)).rows.map((row) => row.map(toText))
 }
 
-export async function readInstalledTriggers(executor: Executor, logName: string): Promise<InstalledTrigger[]> {
+export async function readInstalledTriggers(
+  executor: Executor,
+  database: string | undefined,
+  logName: string,
+): Promise<InstalledTrigger[]> {
   const rows = await queryAsText(
     executor,
     `SELECT trigger_name, event_object_table, LOWER(event_manipulation) AS event, definer,
       CAST(UNIX_TIMESTAMP(created) AS CHAR) AS created, action_statement
-    FROM information_schema.triggers WHERE event_object_schema = DATABASE() ORDER BY trigger_name LIMIT 1000000`,
+    FROM information_schema.triggers WHERE event_object_schema = ${databaseNameSql(database)}
+    ORDER BY trigger_name LIMIT 1000000`,
   )
   return rows.flatMap(([name = '', table = '', event = '', definer = '', created = '', body = '']) => {
     if (!isTriggerOfLog(logName, name)) return []
@@ -64,11 +69,13 @@ export function readAccounts(executor: Executor): Promise<string[] | undefined> 
  */
 export async function inspectChangeLog(
   executor: Executor,
-  { name, log }: Omit<ChangeLogTables, 'inbox'>,
+  database: string | undefined,
+  name: string,
 ): Promise<TablesStatus> {
-  const triggers = await listObjectNames(executor, 'triggers', undefined, name)
+  const triggers = await listObjectNames(executor, 'triggers', database, name)
   const logTableName = `${name}_log`
-  const missing = await findMissingTables(executor, undefined, [name, logTableName])
+  const missing = await findMissingTables(executor, database, [name, logTableName])
+  const log = qualifiedName(database, logTableName)
 
   // Row 0 is inserted at installation. A log without it has been emptied, and counts as missing.
   const isLogEmptied =

@@ -13,10 +13,11 @@ import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { ManagedDatabase } from '../../shared/sql/database.js'
 import { createExecutor, type Executor } from '../../shared/sql/driver.js'
 import type { FeatureSchema } from '../../shared/sql/schema.js'
+import { databaseNameSql } from '../driver/catalog.js'
 import type { MysqlResult } from '../driver/client.js'
 import { errorCodeOf } from '../driver/failure.js'
 import type { MysqlDriver } from '../driver/mysql2.js'
-import { NOW_US_SQL, quoteIdentifier, quoteLiteral } from '../driver/names.js'
+import { NOW_US_SQL, qualifiedName, quoteIdentifier, quoteLiteral } from '../driver/names.js'
 import { type InstalledTrigger, inspectChangeLog, queryAsText, readAccounts, readInstalledTriggers } from './catalog.js'
 import { TurnTakenError, withGaleraMutex } from './galera-mutex.js'
 import {
@@ -89,10 +90,11 @@ export class ChangeLogInstallation {
 
     const schema: FeatureSchema = {
       name: 'the tables of the change log',
+      database: driver.database,
       loss: 'Recorded changes were lost, so the caches that follow this log are cleared',
-      inspect: (executor) => inspectChangeLog(executor, logTables),
+      inspect: (executor) => inspectChangeLog(executor, driver.database, logTables.name),
       create: async () => {
-        const { missing, wasInstalled } = await inspectChangeLog(this.#catalog, logTables)
+        const { missing, wasInstalled } = await inspectChangeLog(this.#catalog, driver.database, logTables.name)
         // A restore that has just brought the inbox back drops the log next, and fails if Holdfast recreates it.
         if (missing.length === 0) return
         // If the inbox was lost, it may have held changes that no cache has read. The log is then emptied. Each cache
@@ -117,8 +119,10 @@ export class ChangeLogInstallation {
 
     for (const plan of plans) this.#registerTable(plan, when)
 
+    const { database } = this.#driver
+    const { name: logName } = this.#logTables
     const triggerDdl = plans.flatMap(({ statements }) => statements)
-    if ((await inspectChangeLog(this.#catalog, this.#logTables)).missing.length > 0) {
+    if ((await inspectChangeLog(this.#catalog, database, logName)).missing.length > 0) {
       await this.database.install().catch((error) => {
         throw this.#withPrivilegeAdvice(error, [...createChangeTablesSql(this.#logTables), ...triggerDdl])
       })
@@ -129,7 +133,7 @@ export class ChangeLogInstallation {
     for (const { statements } of plans.filter((plan) => plan.statements.length > 0)) {
       const runDdl = (): Promise<void> => this.#driver.runDdl(CHANGE_LOG_CALL.label, statements, LOCK_WAIT_SECONDS)
       const updateTriggers = (): Promise<void> =>
-        withGaleraMutex(this.database.executor(CHANGE_LOG_CALL), this.#logTables.log, runDdl)
+        withGaleraMutex(this.database.executor(CHANGE_LOG_CALL), qualifiedName(database, `${logName}_log`), runDdl)
       const pendingUpdate =
         when === 'start' ? retryWhileLocked(systemClock, isLockConflict, updateTriggers) : updateTriggers()
       await pendingUpdate.catch((error) => failures.push(error))
@@ -179,7 +183,7 @@ export class ChangeLogInstallation {
    * Later ids continue from there, so the same TRUNCATE is not reported again.
    */
   async #recordLossIfTruncated(): Promise<void> {
-    const { inbox } = this.#logTables
+    const inbox = qualifiedName(this.#driver.database, this.#logTables.name)
     const { query } = this.#catalog
     const [[, definition = ''] = []] = await queryAsText(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
     const [, nextId] = / AUTO_INCREMENT=(\d+)/.exec(definition) ?? []
@@ -215,11 +219,12 @@ export class ChangeLogInstallation {
     const catalog = this.#catalog
     const [[database, currentUser, ignoresCase] = []] = await queryAsText(
       catalog,
-      'SELECT DATABASE() AS db, CURRENT_USER() AS account, @@lower_case_table_names > 0 AS ignores_case',
+      `SELECT ${databaseNameSql(this.#driver.database)} AS db, CURRENT_USER() AS account,
+        @@lower_case_table_names > 0 AS ignores_case`,
     )
     const foldCase = (name: string): string => (ignoresCase === '1' ? name.toLowerCase() : name)
 
-    const allTriggers = await readInstalledTriggers(catalog, this.#logTables.name)
+    const allTriggers = await readInstalledTriggers(catalog, this.#driver.database, this.#logTables.name)
     const accounts = allTriggers.some(({ definer }) => definer !== currentUser)
       ? await readAccounts(catalog)
       : undefined
@@ -290,7 +295,8 @@ export class ChangeLogInstallation {
     const columns = await queryAsText(
       this.#catalog,
       `SELECT column_name, data_type, column_type FROM information_schema.columns
-      WHERE table_schema = DATABASE() AND table_name = ${quoteLiteral(name)} ORDER BY ordinal_position`,
+      WHERE table_schema = ${databaseNameSql(this.#driver.database)} AND table_name = ${quoteLiteral(name)}
+      ORDER BY ordinal_position`,
     )
     return columns.length === 0 ? undefined : { name, columns }
   }

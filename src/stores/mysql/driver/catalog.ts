@@ -17,7 +17,7 @@ const CATALOG_COLUMNS = {
   triggers: ['trigger_schema', 'trigger_name'],
 } as const
 
-const databaseNameSql = (database: string | undefined): string =>
+export const databaseNameSql = (database: string | undefined): string =>
   database === undefined ? 'DATABASE()' : quoteLiteral(database)
 
 /** Names are compared and returned in lower case, because some servers store table names in lower case. */

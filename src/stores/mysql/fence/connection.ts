@@ -1,10 +1,17 @@
 // Runs the statements of `install` and `prune` on whatever the application has passed: a pool, a connection or an ORM.
 import { hasMethods } from '../../../core/checks.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import { toRowValues } from '../driver/client.js'
 import { destroyIfReadOnly, type MysqlFencePool } from '../driver/transaction.js'
 import type { Queryable } from './session.js'
 
 /** False for an ORM or a wrapper, which can use another connection for each statement. */
 export const isSingleConnection = (db: Queryable): boolean => hasMethods(db, 'beginTransaction')
+
+/** For statements that return rows and have no parameters. */
+export const toExecutor = (connection: Queryable): Executor => ({
+  query: async (sql) => ({ rows: ((await connection.query(sql))[0] as object[]).map(toRowValues) }),
+})
 
 export async function withConnection<T>(db: Queryable, use: (connection: Queryable) => Promise<T>): Promise<T> {
   if (!hasMethods(db, 'getConnection')) return use(db)

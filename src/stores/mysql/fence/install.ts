@@ -11,11 +11,10 @@ import {
   needsMarker,
   readRestoreActivity,
 } from '../driver/catalog.js'
-import { toRowValues } from '../driver/client.js'
 import { classifyError } from '../driver/failure.js'
 import { qualifiedName } from '../driver/names.js'
 import { COMMIT_SQL } from '../driver/transaction.js'
-import { isSingleConnection } from './connection.js'
+import { isSingleConnection, toExecutor } from './connection.js'
 import type { Queryable } from './session.js'
 
 interface FenceTable {
@@ -34,9 +33,9 @@ const FENCE_DESCRIPTION = {
 export async function installFenceTable(
   connection: Queryable,
   { database, table, schema, command }: FenceTable,
-  hasSeenTable: () => Promise<boolean>,
+  hasSeenTable: boolean,
 ): Promise<void> {
-  const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(toRowValues) })
+  const { query } = toExecutor(connection)
   const createMarker = () => connection.query(addIfNotExists(createMarkerSql(database, table))).catch(() => {})
 
   // Asks the server directly, because driver/catalog.ts ignores letter case and could find another table.
@@ -53,7 +52,7 @@ export async function installFenceTable(
 
   const isTableLost = async (): Promise<boolean> => {
     const { missing, wasInstalled } = await inspectTableAndMarker({ query }, database, table)
-    return missing.length > 0 && (wasInstalled || (await hasSeenTable()))
+    return missing.length > 0 && (wasInstalled || hasSeenTable)
   }
   // A restore from a backup drops the table too, but brings it back. So wait for that, and then check again.
   const waitForRestore = () => awaitRestore(systemClock, () => readRestoreActivity({ query }, database), true)
