@@ -141,6 +141,15 @@ describe('the CLI on MySQL or MariaDB', () => {
     expect(whenReadOnly.code).toBe(78)
   })
 
+  it('doctor fails if new sessions are read-only', async () => {
+    await sql('SET GLOBAL TRANSACTION READ ONLY')
+    const { code, stdout } = await runCliInProcess(createMysqlWorkspace(), 'doctor')
+    await sql('SET GLOBAL TRANSACTION READ WRITE')
+
+    expect(stdout).toMatch(/problem +transaction_read_only +ON/)
+    expect(code).toBe(78)
+  })
+
   it('doctor reports a server that switches the database of each connection, until the URL names one', async () => {
     await sql('CREATE DATABASE elsewhere')
     await sql('CREATE USER moved') // init_connect does not apply to root

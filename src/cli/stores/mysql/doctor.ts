@@ -6,7 +6,7 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'
 import { inspectTableAndMarker } from '../../../stores/mysql/driver/catalog.js'
-import { errorCodeOf, SwitchedDatabaseError } from '../../../stores/mysql/driver/failure.js'
+import { errorCodeOf, READ_ONLY_SESSION_ADVICE, SwitchedDatabaseError } from '../../../stores/mysql/driver/failure.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { buildNames } from '../../../stores/mysql/driver/names.js'
 import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
@@ -30,16 +30,12 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
   const settings = await readVariables(pool, 'SHOW VARIABLES')
   const status = await readVariables(pool, 'SHOW GLOBAL STATUS')
   const clock = await measureMysqlClock(pool)
-  const isReadOnly = settings.get('read_only') === 'ON'
+  const readOnly = readOnlyFindings(settings)
+  const isReadOnly = readOnly.some(({ level }) => level === 'problem')
 
   return [
     versionFinding(settings),
-    finding(
-      'read_only',
-      isReadOnly ? 'ON' : 'OFF',
-      ['G1'],
-      isReadOnly && problem('only the primary can grant leases: connect to it'),
-    ),
+    ...readOnly,
     ...(await installationFindings(pool, store, names, settings, isReadOnly)),
     isolationFinding(settings),
     finding('sql_mode', settings.get('sql_mode') || 'none'),
@@ -51,6 +47,18 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
     clockFinding(clock),
     roundTripFinding(clock),
   ].filter((row) => row !== undefined)
+}
+
+function readOnlyFindings(settings: Settings): Finding[] {
+  // MariaDB 12 has several values besides ON.
+  const readOnly = settings.get('read_only') ?? 'OFF'
+  const advice = 'only the primary can grant leases: connect to it'
+  const findings = [finding('read_only', readOnly, ['G1'], readOnly !== 'OFF' && problem(advice))]
+
+  // MariaDB before 11.1 has only the second name.
+  if ((settings.get('transaction_read_only') ?? settings.get('tx_read_only')) === 'ON')
+    findings.push(finding('transaction_read_only', 'ON', ['G1'], problem(READ_ONLY_SESSION_ADVICE)))
+  return findings
 }
 
 async function installationFindings(

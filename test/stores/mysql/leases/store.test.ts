@@ -112,7 +112,6 @@ describe('sessions', () => {
     'autocommit off': ['SET autocommit = 0'],
     'REPEATABLE READ': ['SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ'],
     SERIALIZABLE: ['SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE'],
-    'read only by default': ['SET SESSION TRANSACTION READ ONLY'],
     'ANSI_QUOTES, NO_BACKSLASH_ESCAPES': ["SET SESSION sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES,STRICT_ALL_TABLES'"],
     'not strict': ["SET SESSION sql_mode = ''"],
     ...(isMysql

@@ -6,7 +6,7 @@ CALL `holdfast_lease_v2_renew`(?, ?);
 
 -- final renewal
 UPDATE `holdfast_lease` SET expires_us = TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) + ? * 1000, ttl_ms = ?
-      WHERE lease_key = ? AND claim = ? AND expires_us > TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) AND revoked = 0;
+      WHERE lease_key = ? AND claim = ? AND expires_us > TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) AND revoked = 0 AND CAST(@@GLOBAL.read_only AS CHAR) IN ('0', 'OFF');
 
 -- release
 CALL `holdfast_lease_v2_release`(?, ?);

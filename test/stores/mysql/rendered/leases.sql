@@ -778,8 +778,12 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
+    -- The server would let an administrator write to a read-only old primary.
+    IF NOT (CAST(@@GLOBAL.read_only AS CHAR) IN ('0', 'OFF')) THEN
+      SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = 'the server is read-only';
+    END IF;
     SET v_now_us = TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6));
 
     -- First the free keys without waiters or ended claims. Their token is the time.
@@ -941,8 +945,12 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
+    -- The server would let an administrator write to a read-only old primary.
+    IF NOT (CAST(@@GLOBAL.read_only AS CHAR) IN ('0', 'OFF')) THEN
+      SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = 'the server is read-only';
+    END IF;
 
     -- The bulk statement reads the clock before it locks the rows, and a lease could expire in between. So it skips
     -- the leases that expire within the slack, and is undone if it takes longer.
@@ -974,7 +982,7 @@ BEGIN
       IF TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) > v_now_us + 250000 /* slack */ THEN
         ROLLBACK AND NO CHAIN NO RELEASE;
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-        START TRANSACTION READ WRITE;
+        START TRANSACTION;
         SET v_now_us = 0, v_affected_rows = 0;
       END IF;
     END IF;
@@ -1041,7 +1049,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     -- The bulk statement reads the clock before it locks the rows, and a lease could expire in between. So it skips
@@ -1077,7 +1085,7 @@ BEGIN
       IF TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) > v_now_us + 250000 /* slack */ THEN
         ROLLBACK AND NO CHAIN NO RELEASE;
         SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-        START TRANSACTION READ WRITE;
+        START TRANSACTION;
         SET v_now_us = 0, v_affected_rows = 0;
       END IF;
     END IF;
@@ -1120,7 +1128,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     CALL `holdfast_lease_v2_forget_one`(p_key, p_claim, p_ended_retention_ms, 0 /* withdrawn */, v_code, v_wake);
@@ -1153,7 +1161,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     SELECT token, claim, expires_us INTO v_token, v_claim, v_expires_us
@@ -1238,7 +1246,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     SET v_now_us = TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6));
@@ -1298,7 +1306,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     SET v_now_us = TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6));
@@ -1363,7 +1371,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     SET v_now_us = TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6));
@@ -1463,7 +1471,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     SET v_now_us = TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6));
@@ -1525,7 +1533,7 @@ BEGIN
       SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
       RESIGNAL;
     END;
-    START TRANSACTION READ WRITE;
+    START TRANSACTION;
     SET SESSION innodb_lock_wait_timeout = 1;
 
     SELECT name INTO v_name FROM `holdfast_lease_meta`;
