@@ -1,12 +1,16 @@
 // Runs the statements of `install` and `prune` on whatever the application has passed: a pool, a connection or an ORM.
 import { hasMethods } from '../../../core/checks.js'
 import type { Executor } from '../../shared/sql/driver.js'
-import { toRowValues } from '../driver/client.js'
+import { STATUS_IN_TRANSACTION, serverStatusOf, toRowValues } from '../driver/client.js'
 import { destroyIfReadOnly, type MysqlFencePool } from '../driver/transaction.js'
 import type { Queryable } from './session.js'
 
 /** False for an ORM or a wrapper, which can use another connection for each statement. */
 export const isSingleConnection = (db: Queryable): boolean => hasMethods(db, 'beginTransaction')
+
+/** mysql2 reports the session's status only in a reply without rows. */
+export const hasOpenTransaction = async (db: Queryable): Promise<boolean> =>
+  isSingleConnection(db) && ((serverStatusOf((await db.query('DO 0'))[0]) ?? 0) & STATUS_IN_TRANSACTION) !== 0
 
 /** For statements that return rows and have no parameters. */
 export const toExecutor = (connection: Queryable): Executor => ({
