@@ -1,14 +1,17 @@
 // `holdfast doctor` for the MySQL triggers that record row changes for `cache.follow`. Only the change log with the
 // default name is checked, and nothing is repaired.
+import type { Pool } from 'mysql2/promise'
+import { systemClock } from '../../../core/clock.js'
 import { queryAsText, readAccounts, readInstalledTriggers } from '../../../stores/mysql/changes/catalog.js'
-import type { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
+import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 import { createCatalogExecutor } from '../sql-doctor.js'
 
 const CHECK_NAME = 'triggers of follow'
 
-export async function changeLogFinding(driver: MysqlDriver): Promise<Finding | undefined> {
-  const catalog = createCatalogExecutor(driver, 'a check of the triggers')
+/** With the store's `database` option, the pool's connections may be in any database. */
+export async function changeLogFinding(pool: Pool, database?: string): Promise<Finding | undefined> {
+  const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock, { database }), 'a check of the triggers')
   const triggers = await readInstalledTriggers(catalog, undefined, 'holdfast_changes')
   if (triggers.length === 0) return undefined
 

@@ -68,8 +68,7 @@ async function installationFindings(
   settings: Settings,
   isReadOnly: boolean,
 ): Promise<(Finding | undefined)[]> {
-  const driver = new MysqlDriver(pool, systemClock, { database: names.database })
-  const catalog = createCatalogExecutor(driver)
+  const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock, { database: names.database }))
   let inspection: Awaited<ReturnType<typeof inspectTables>>
   try {
     inspection = await inspectTables(catalog, names)
@@ -83,7 +82,7 @@ async function installationFindings(
   return [
     tables,
     hasLeaseTables ? await proceduresFinding(catalog, names, isMariaDB(settings) ? 'mariadb' : 'mysql') : undefined,
-    await changeLogFinding(driver),
+    await changeLogFinding(pool, names.database),
     isReadOnly ? undefined : await privilegesFinding(pool, store, names, hasLeaseTables),
   ]
 }
