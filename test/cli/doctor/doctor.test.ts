@@ -104,6 +104,20 @@ describe('doctor on a single Redis server', () => {
     expect(stdout).toMatch(new RegExp(`\\n1 problem, ${totalsByRoundTripLevel[roundTripLevel]}\\n$`))
   })
 
+  it('reports the refusal of an evicting server as its only problem, which allowEviction makes a warning', async () => {
+    await changeSetting('maxmemory', '100mb')
+    await changeSetting('maxmemory-policy', 'volatile-lru')
+
+    const problems = (await runDoctor()).findings.filter(({ level }) => level === 'problem')
+    expect(problems).toMatchObject([
+      { what: 'maxmemory-policy', advice: expect.stringMatching(/Holdfast refuses .*noeviction.*allowEviction/) },
+    ])
+
+    const { code, getFinding } = await runDoctor('?allowEviction=true')
+    expect(getFinding('maxmemory-policy')).toMatchObject({ level: 'warning' })
+    expect(code).toBe(0)
+  })
+
   it.each([
     ['maxmemory-policy', 'allkeys-lru', 'problem', /evict fencing tokens/],
     ['maxmemory-policy', 'volatile-lru', 'problem', /nothing is evicted while maxmemory is 0/],

@@ -261,6 +261,21 @@ describe('an unusable Redis server', () => {
     }
   })
 
+  it.concurrent('run refuses a server that evicts, unless the URL allows it', async ({ expect, onTestFinished }) => {
+    const evictingServer = await RedisServer.start('--maxmemory', '100mb', '--maxmemory-policy', 'volatile-lru')
+    onTestFinished(() => evictingServer.stop())
+    const run = (query: string) =>
+      createWorkspaceOn(redisUrl(evictingServer.port) + query, onTestFinished).holdfast('run', 'k', '--', 'echo', 'ran')
+
+    expect(await run('')).toMatchObject({
+      code: 69,
+      stdout: '',
+      stderr: expect.stringMatching(/^holdfast: .*volatile-lru.*allowEviction[^\n]*\n$/),
+    })
+    expect(await run('?allowEviction=true')).toMatchObject({ code: 0, stdout: 'ran\n', stderr: '' })
+    expect(await run('?allowEviction=1')).toMatchObject({ code: 64, stderr: expect.stringContaining('true or false') })
+  })
+
   it('run exits with 69 for an unknown database number, and does not fall back to database 0', async () => {
     expect(await expectUnreachable(`${redisUrl(server.port)}/99`)).toMatch(
       /DB index is out of range; check the database number/,

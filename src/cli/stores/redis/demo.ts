@@ -14,7 +14,8 @@ export async function redisRegisters(connection: CliRedisConnection, name: strin
   // `install` writes a key, called the birth mark, that records when the dataset began. After a loss of data, the fence
   // uses that time to refuse old tokens. A Cluster needs a birth mark in each of its 16,384 slots. That is too much for
   // a demo, so the option is turned off on a Cluster.
-  const fence = redisFence(connection.client, { prefix, birthMark: !isCluster })
+  // The store checks the eviction policy, according to the URL.
+  const fence = redisFence(connection.client, { prefix, birthMark: !isCluster, allowEviction: true })
   if (!isCluster) await fence.install()
 
   const toKey = (register: string) => `{${name}}:${register}`

@@ -2,11 +2,12 @@
 // Settings are read by name, because `CONFIG GET *` would return passwords.
 import { isCommandUnavailable } from '../../../stores/redis/driver/failure.js'
 import { readHistoryId } from '../../../stores/redis/driver/identity.js'
+import { parseInfoLines, type ServerInfo } from '../../../stores/redis/driver/info.js'
 import type { SendCommand } from './client.js'
 
 export interface ServerSnapshot {
   /** The lines of INFO; undefined when it is forbidden. */
-  readonly info: ReadonlyMap<string, string> | undefined
+  readonly info: ServerInfo | undefined
   /** The identity by which a cache notices restarts. Empty if the server hides it. */
   readonly identity?: string
   /** A setting; undefined when it cannot be read, or the server does not know it. */
@@ -37,15 +38,6 @@ export async function readServerSnapshot(send: SendCommand): Promise<ServerSnaps
 }
 
 const readInfo = (send: SendCommand) => readIfAllowed(async () => parseInfoLines(String(await send('info'))))
-
-/** Parses the `name:value` lines of INFO and CLUSTER INFO. */
-export function parseInfoLines(text: string): Map<string, string> {
-  const lines = text.split(/\r?\n/).flatMap((line) => {
-    const colon = line.indexOf(':')
-    return colon > 0 ? [[line.slice(0, colon), line.slice(colon + 1)] as const] : []
-  })
-  return new Map(lines)
-}
 
 const readSetting = (send: SendCommand, name: string) =>
   readIfAllowed(async () => parseMapReply(await send('config', 'get', name)).get(name))

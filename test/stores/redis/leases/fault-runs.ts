@@ -44,7 +44,7 @@ export class FaultFixture {
   /** Connects a client, by default directly to the current server. */
   async createLeases(port = this.port): Promise<Leases> {
     const { client, close } = await this.#connect(port)
-    const leases = createLeases({ store: redisStore(client) })
+    const leases = createLeases({ store: redisStore(client, { allowEviction: true }) })
     this.defer(async () => {
       leases.close({ drainMs: 0 }).catch(() => {})
       await close()

@@ -224,7 +224,7 @@ describe('one server', () => {
   it('after its record is evicted, the next renewal reports the lease lost, and the next token is higher', async () => {
     const server = await RedisServer.start('--maxmemory', '3mb', '--maxmemory-policy', 'allkeys-random')
     const client = new Redis({ port: server.port })
-    const store = redisStore(client)
+    const store = redisStore(client, { allowEviction: true })
     const firstToken = await acquireOrThrow(store, 'a', 'a')
 
     // The full server evicts random keys, so fill it, and keep writing until it has evicted the record.
