@@ -41,14 +41,14 @@ interface Client {
 const oldestReleases = (...names: string[]): Client[] => (SOAK ? names.map((name) => ({ name, isOldest: true })) : [])
 
 /** Starts `holdfast schedule` in a project with one client. Resolves once the job runs. */
-async function startSchedule({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext) {
+async function startSchedule({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext, ttl = '4s') {
   const workspace = createWorkspace(onTestFinished)
   mkdirSync(workspace.file('node_modules'))
   symlinkSync(
     isOldest ? findOldClientFolder(name) : `${ROOT}/node_modules/${name}`,
     workspace.file(`node_modules/${name}`),
   )
-  const flags = ['--every', '1s', '--ttl', '4s', '--store', url]
+  const flags = ['--every', '1s', '--ttl', ttl, '--store', url]
   const scheduler = workspace.start('schedule', 'job', ...flags, '--', 'echo', 'run')
 
   const countRuns = () => scheduler.stdout().split('\n').length - 1
@@ -92,6 +92,17 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_TIMEOUT_MS }, () 
 
     // Users of the CLI cannot set the client's options, so no message may advise that.
     test.expect(stderr()).not.toMatch(/reconnectOnError|socketTimeout/)
+  })
+
+  it.for(redisClients)('with %o, waits for one TTL after Redis has restarted empty', async (client, test) => {
+    const server = await RedisServer.start()
+    test.onTestFinished(() => server.stop())
+    const { stderr } = await startSchedule(client, `redis://127.0.0.1:${server.port}`, test, '1m')
+
+    await server.kill()
+    await server.start()
+
+    await waitUntil('the message', () => stderr().includes('Redis has restarted'), RESUME_TIMEOUT_MS)
   })
 
   it.for(redisClients.slice(0, SOAK ? undefined : 1))(

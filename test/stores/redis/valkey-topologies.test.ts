@@ -11,6 +11,7 @@ const SUITES = {
   topologies: () => import('./leases/topologies.test.js'),
   'conformance in a Cluster': () => import('./leases/conformance-cluster.test.js'),
   'conformance through Sentinel': () => import('./leases/conformance-sentinel.test.js'),
+  restarts: () => import('./leases/restart-guard.test.js'),
   reconnecting: () => import('./driver/reconnecting.test.js'),
 }
 

@@ -58,7 +58,7 @@ describe.concurrent('the cache on redisConnection', { timeout: 2 * RECOVERY_TIME
 
   // Shows that the test above depends on this part of the source.
   it('a mutant that does not count the replacement as a disconnect returns the invalidated value', async (test) => {
-    const patch = ['../stores/redis/cache/connection-state.ts', 'current.breaks + 1', 'current.breaks'] as const
+    const patch = ['../stores/redis/driver/connection-state.ts', 'current.breaks + 1', 'current.breaks'] as const
     const mutant = loadModules<{ redisCacheStore: typeof redisCacheStore }>(['../stores/redis/cache/store.ts'], patch)
 
     test.expect(await readAfterFailover('ioredis 6', mutant.redisCacheStore, test)).toBe('stale')

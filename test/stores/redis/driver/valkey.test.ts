@@ -7,6 +7,7 @@ import { createWorkspace } from '../../../cli/harness.js'
 import { runCliInProcess } from '../../../cli/in-process.js'
 import { RedisServer, redisCli, useValkey } from '../../../servers/redis.js'
 import { acquireOrThrow, uniqueName } from '../harness.js'
+import { acquireAfterOutage, restart } from '../restarts.js'
 
 let server: RedisServer
 beforeAll(async () => {
@@ -55,4 +56,17 @@ it('on Valkey, doctor with a redis: URL reports sufficient permissions, and othe
 
   expect(stdout).toContain('has sufficient permissions')
   expect(await runUnrelatedScript()).toBe('1')
+})
+
+it('after Valkey has restarted empty, a grant is withheld', async () => {
+  const standalone = await RedisServer.start()
+  onTestFinished(() => standalone.stop())
+  const redis = new Redis(standalone.port, '127.0.0.1').on('error', () => {})
+  onTestFinished(() => redis.disconnect())
+  const store = redisStore(redis)
+  await acquireOrThrow(store, 'report', 'a')
+
+  await restart(standalone)
+
+  expect(await acquireAfterOutage(store)).toBe('withheld')
 })

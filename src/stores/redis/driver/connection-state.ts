@@ -1,14 +1,20 @@
-// After a disconnect, a client may reach a different or a restarted server, which may have lost invalidations. So the
-// cache needs to notice disconnects. This file counts them from the client's events, and also keeps its last error.
+// After a disconnect, a client may reach a different or a restarted server, which may have lost leases or a cache's
+// invalidations. This file counts disconnects from the client's events, and also keeps the client's last error.
 import { errorMonitor } from 'node:events'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
-import type { ConnectionDriver } from '../driver/connection-driver.js'
 
 export interface TrackedConnectionState {
   /** The disconnect count. Other copies of the package read this object, so its names must stay. */
   readonly breaks: number
   /** Why the client cannot connect, if it has reported a reason. */
   error: unknown
+}
+
+/** The driver of a `redisConnection` or of the CLI. */
+interface ClientReplacer {
+  readonly current: { readonly client: object }
+  lastError?: unknown
+  onReplaced(listener: () => void): void
 }
 
 interface Emitter {
@@ -29,7 +35,7 @@ const DISCONNECT_EVENTS = [
   'topology-change',
 ]
 
-/** The state of a plain client, which all caches on that client share. */
+/** The state of a plain client, which all stores and caches on that client share. */
 export const getClientState = (client: object): TrackedConnectionState =>
   memoizeOnClient(client, 'redis.cache-link', () => {
     const state: { breaks: number; error: unknown } = { breaks: 0, error: undefined }
@@ -47,8 +53,8 @@ export const getClientState = (client: object): TrackedConnectionState =>
     return state
   })
 
-/** The state of a `redisConnection`. A new client may reach another server, so a replacement counts as a disconnect. */
-export const getConnectionState = (driver: ConnectionDriver): TrackedConnectionState =>
+/** A new client may reach another server, so a replacement counts as a disconnect. */
+export const getConnectionState = (driver: ClientReplacer): TrackedConnectionState =>
   memoizeOnClient(driver, 'redis.cache-link', () => {
     let earlierDisconnects = 0
     let current = getClientState(driver.current.client)

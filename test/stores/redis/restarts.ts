@@ -1,0 +1,23 @@
+// Helpers for the tests of the wait after a restart.
+import { messageOf } from '../../../src/core/causes.js'
+import type { AcquireRequest, LeaseStore } from '../../../src/protocol/contract.js'
+import type { RedisServer } from '../../servers/redis.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { RECOVERY_TIMEOUT_MS } from './driver/recovery.js'
+import { makeAcquireRequest, uniqueName } from './harness.js'
+
+export async function restart(server: RedisServer): Promise<void> {
+  await server.kill()
+  await server.start()
+}
+
+/** Repeats an acquire until the store has reconnected. The result is `withheld` if the store waits after a restart. */
+export function acquireAfterOutage(store: LeaseStore, fields: Partial<AcquireRequest> = {}): Promise<string> {
+  const request = { ...makeAcquireRequest(uniqueName(), 'a'), ...fields }
+  const tryAcquire = () =>
+    store.acquire(request).then(
+      ({ is }) => is,
+      (error) => (messageOf(error).includes('Redis has restarted') ? 'withheld' : undefined),
+    )
+  return waitUntil('a response', tryAcquire, RECOVERY_TIMEOUT_MS)
+}
