@@ -1,7 +1,8 @@
-// Locks and idempotency records behind a sharding proxy, which sends each script to the server of its first key. A hash
-// tag in the prefix keeps all keys on one server, so that a later call finds what a batch has written.
+// Locks and idempotency records behind a sharding proxy, which sends each script to the server of its first key. A batch
+// is safe there only if a hash tag in the prefix keeps all its keys on one server.
 import { Redis } from 'ioredis'
-import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
+import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import type { IoredisClient } from '../../../../src/stores/redis/driver/ioredis.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisClient, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { makeBeginRequest } from '../../../idempotency/record-cases.js'
@@ -37,8 +38,8 @@ function connectThroughShardingProxy(): RedisClient {
 
 const keys = Array.from({ length: 20 }, (_, i) => `order:${i}`)
 
-it('behind a sharding proxy, locks with a hash tag that were granted in a batch exclude a second holder', async () => {
-  const store = redisStore(connectThroughShardingProxy(), { prefix: '{locks}:' })
+it.each(['locks:', '{locks}:'])('concurrent locks with the prefix %s exclude a second holder', async (prefix) => {
+  const store = redisStore(connectThroughShardingProxy(), { prefix })
 
   const results = await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
 
@@ -46,12 +47,28 @@ it('behind a sharding proxy, locks with a hash tag that were granted in a batch 
   for (const key of keys) expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
 })
 
-it('behind a sharding proxy, records with a hash tag that were begun in a batch do not run again', async () => {
-  const records = redisRecords(connectThroughShardingProxy(), { prefix: '{records}:' })
+it.each(['records:', '{records}:'])(
+  'concurrent claims of records with the prefix %s do not run again',
+  async (prefix) => {
+    const records = redisRecords(connectThroughShardingProxy(), { prefix })
 
-  const results = await Promise.all(keys.map((key) => records.begin(makeBeginRequest({ key, claim: 'a' }))))
+    const results = await Promise.all(keys.map((key) => records.begin(makeBeginRequest({ key, claim: 'a' }))))
 
-  expect(results.map(({ is }) => is)).toEqual(keys.map(() => 'run'))
-  for (const key of keys)
-    expect(await records.begin(makeBeginRequest({ key, claim: 'b' }))).toMatchObject({ is: 'running' })
+    expect(results.map(({ is }) => is)).toEqual(keys.map(() => 'run'))
+    for (const key of keys)
+      expect(await records.begin(makeBeginRequest({ key, claim: 'b' }))).toMatchObject({ is: 'running' })
+  },
+)
+
+it.each([
+  ['counted:', keys.length],
+  ['{counted}:', 1],
+])('with the prefix %s, concurrent inspections of 20 keys take %i scripts', async (prefix, scriptCount) => {
+  const client = connectThroughShardingProxy() as IoredisClient
+  const call = vi.spyOn(client, 'call')
+  const store = redisStore(client, { prefix })
+
+  await Promise.all(keys.map((key) => store.inspect(key)))
+
+  expect(call.mock.calls.filter(([name]) => name === 'evalsha')).toHaveLength(scriptCount)
 })

@@ -9,6 +9,7 @@ function setUp(callOverrides: Partial<ScriptCall> = {}) {
     ready: () => undefined,
     idle: false,
     clustered: false,
+    mayBeShardingProxy: false,
     isSlotMigrating: false,
     lastArgs: [] as readonly string[],
     /** Responds to each operation with its key. */
@@ -20,7 +21,7 @@ function setUp(callOverrides: Partial<ScriptCall> = {}) {
       return keys.length === 1 ? keys[0] : keys
     },
   }
-  const batcher = new ScriptBatcher(server)
+  const batcher = new ScriptBatcher(server, '')
 
   /** The first letter of the key is the id of the call, so only keys with the same first letter can share a batch. */
   const runOperation = (key: string, extraArg?: string) =>
