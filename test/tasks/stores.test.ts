@@ -142,6 +142,8 @@ const TIME_TOLERANCES_MS: Record<string, number> = {
 const STORES_WITH_LIMIT = ['memory', 'sqlite', 'redis', 'postgres', 'mysql', 'mongodb']
 
 describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend) => {
+  const hasSchedules = storeName !== 'quorum'
+  const itWithSchedules = it.runIf(hasSchedules)
   /** Their holder names are 'a', 'b' and 'c'. */
   let clients: OperatorClient[]
   /** The store of the first client. Its keys include the prefix `app/`. */
@@ -178,22 +180,25 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     }
   })
 
-  it('scheduled runs start in order and never twice, while their workers stop one after another', async () => {
-    const runTimes: number[] = []
-    const tasks = clients.map((leases) =>
-      leases.schedule('tick', 200, (run) => runTimes.push(run.scheduledFor.getTime())),
-    )
+  itWithSchedules(
+    'scheduled runs start in order and never twice, while their workers stop one after another',
+    async () => {
+      const runTimes: number[] = []
+      const tasks = clients.map((leases) =>
+        leases.schedule('tick', 200, (run) => runTimes.push(run.scheduledFor.getTime())),
+      )
 
-    for (const task of tasks) {
-      const runsBefore = runTimes.length
-      await waitPatientlyUntil('three more runs', () => runTimes.length >= runsBefore + 3)
-      await task.stop()
-    }
+      for (const task of tasks) {
+        const runsBefore = runTimes.length
+        await waitPatientlyUntil('three more runs', () => runTimes.length >= runsBefore + 3)
+        await task.stop()
+      }
 
-    expect(runTimes).toEqual([...new Set(runTimes)].sort())
-  })
+      expect(runTimes).toEqual([...new Set(runTimes)].sort())
+    },
+  )
 
-  it('with restartInterrupted, another client restarts a run whose task was stopped', async () => {
+  itWithSchedules('with restartInterrupted, another client restarts a run whose task was stopped', async () => {
     const runTimes: Date[] = []
     const tasks = clients.map((leases) =>
       leases.schedule('long', 200, { restartInterrupted: true }, (run) => {
@@ -210,7 +215,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     await Promise.all(tasks.map(stop))
   })
 
-  it('a new client retries a failed run, and continues its count of attempts', async () => {
+  itWithSchedules('a new client retries a failed run, and continues its count of attempts', async () => {
     // The only scheduled run is tomorrow, so all attempts belong to the manual run.
     const tomorrow = new Date(Date.now() + 86_400_000)
     const attempts: number[] = []
@@ -239,96 +244,108 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     expect(attempts).toEqual([1, 2, 3])
   })
 
-  it("a schedule set keeps to its limit, retries failed runs, and deletes an unlisted entry's records", async () => {
-    const limit = STORES_WITH_LIMIT.includes(storeName) ? 2 : 1
+  itWithSchedules(
+    "a schedule set keeps to its limit, retries failed runs, and deletes an unlisted entry's records",
+    async () => {
+      const limit = STORES_WITH_LIMIT.includes(storeName) ? 2 : 1
 
-    // An earlier process marked the entry `gone` for deletion long ago (`askedAt`), so its grace period is over.
-    const earlierWrite = { claim: 'earlier', holder: 'earlier', ttlMs: RECORD_TTL_MS }
-    const writeRecord = async (key: string, meta: Record<string, number>) =>
-      waitPatientlyUntil(key, async () => (await firstStore.acquire({ ...earlierWrite, key, meta })).is === 'granted')
-    await writeRecord('app/set:gone#last', { last: 1 })
-    await writeRecord('app/set:gone#ctrl', { control: 1, askedAt: 1 })
+      // An earlier process marked the entry `gone` for deletion long ago (`askedAt`), so its grace period is over.
+      const earlierWrite = { claim: 'earlier', holder: 'earlier', ttlMs: RECORD_TTL_MS }
+      const writeRecord = async (key: string, meta: Record<string, number>) =>
+        waitPatientlyUntil(key, async () => (await firstStore.acquire({ ...earlierWrite, key, meta })).is === 'granted')
+      await writeRecord('app/set:gone#last', { last: 1 })
+      await writeRecord('app/set:gone#ctrl', { control: 1, askedAt: 1 })
 
-    const ids = [1, 2, 3, 4]
-    const startedIds: number[] = []
-    const runningIds = new Set<number>()
-    let maxConcurrentRuns = 0
-    const options = {
-      // Due only on February 29, so the test starts the runs itself.
-      list: () => ids.map((id) => ({ id, cron: '0 0 29 2 *' })),
-      limit,
-      retryFailed: fixed({ delayMs: 50 }),
-    }
-    const workers = ['a', 'b'].map((holder) => {
-      const leases = createLeases({
+      const ids = [1, 2, 3, 4]
+      const startedIds: number[] = []
+      const runningIds = new Set<number>()
+      let maxConcurrentRuns = 0
+      const options = {
+        // Due only on February 29, so the test starts the runs itself.
+        list: () => ids.map((id) => ({ id, cron: '0 0 29 2 *' })),
+        limit,
+        retryFailed: fixed({ delayMs: 50 }),
+      }
+      const workers = ['a', 'b'].map((holder) => {
+        const leases = createLeases({
+          store: firstStore,
+          holder,
+          prefix: 'app/',
+          closeStore: false,
+          ...TIMEOUTS,
+          onEvent() {},
+        })
+        const set = scheduleEach(leases, 'set', options, async ({ id }) => {
+          const isFirstAttempt = !startedIds.includes(id)
+          startedIds.push(id)
+          maxConcurrentRuns = Math.max(maxConcurrentRuns, runningIds.add(id).size)
+
+          // The run lasts until the limit has been reached, and then for one more request to the store.
+          await waitPatientlyUntil('the limit is reached', () => maxConcurrentRuns >= limit)
+          await leases.inspect('set:1').finally(() => runningIds.delete(id))
+          if (isFirstAttempt) throw new Error('broken')
+        })
+        return { leases: withCleanup(leases, () => leases.close()), set }
+      })
+
+      await Promise.all(workers.map(({ set }) => set.refresh()))
+      await Promise.all(ids.map((id) => workers[id % 2]?.leases.runNow(`set:${id}`)))
+
+      const readDetails = async (id: unknown) => (await clients[0]?.inspect(`set:${id}`))?.scheduleDetails
+      for (const id of ids) await waitPatientlyUntil('a success', async () => (await readDetails(id))?.lastSuccess)
+      await waitPatientlyUntil('the deletion', async () => (await readDetails('gone')) === undefined)
+      await Promise.all(workers.map(({ set }) => set.stop()))
+
+      expect(startedIds.sort()).toEqual([1, 1, 2, 2, 3, 3, 4, 4])
+      expect(maxConcurrentRuns).toBe(limit)
+    },
+  )
+
+  itWithSchedules(
+    'a schedule set stores its problem over an older one or under the longest name, and list hides it',
+    async () => {
+      const [clientA] = clients as [OperatorClient]
+      // The name must leave room for the prefix and the `#permits` suffix.
+      const longestName = 'broken'.padEnd(
+        Math.min(512, firstStore.capabilities.keyBytesMax) - 'app/#permits'.length,
+        'x',
+      )
+      const olderProblem = {
+        key: 'app/broken#health',
+        claim: 'older',
+        holder: 'older',
+        ttlMs: 60_000,
+        meta: { listProblem: 'old' },
+      }
+      await waitPatientlyUntil(
+        'the older record',
+        async () => (await firstStore.acquire(olderProblem)).is === 'granted',
+      )
+
+      // Eleven invalid entries with long ids, one more than the record names.
+      await using leases = createLeases({
         store: firstStore,
-        holder,
         prefix: 'app/',
         closeStore: false,
         ...TIMEOUTS,
         onEvent() {},
       })
-      const set = scheduleEach(leases, 'set', options, async ({ id }) => {
-        const isFirstAttempt = !startedIds.includes(id)
-        startedIds.push(id)
-        maxConcurrentRuns = Math.max(maxConcurrentRuns, runningIds.add(id).size)
+      const list = () =>
+        Array.from({ length: 11 }, (_, id) => ({ id: `${id}${UNUSUAL_CHARACTERS.repeat(99)}`, cron: '' }))
+      for (const setName of ['broken', longestName]) scheduleEach(leases, setName, { list }, () => {})
 
-        // The run lasts until the limit has been reached, and then for one more request to the store.
-        await waitPatientlyUntil('the limit is reached', () => maxConcurrentRuns >= limit)
-        await leases.inspect('set:1').finally(() => runningIds.delete(id))
-        if (isFirstAttempt) throw new Error('broken')
-      })
-      return { leases: withCleanup(leases, () => leases.close()), set }
-    })
+      for (const setName of ['broken', longestName]) {
+        const readRecord = async () => JSON.stringify((await firstStore.inspect(`app/${setName}#health`))?.meta ?? null)
+        // This wait must end before the older record expires.
+        await waitUntil('the problem', async () => (await readRecord()).includes('11 entries'), 50_000)
+      }
+      const problems = (await findProblems(clientA)).filter((problem) => problem.name === 'List broken')
+      expect(problems.map(({ key }) => key).sort()).toEqual(['broken', longestName])
+      for await (const { key } of clientA.list({ prefix: 'broken' })) expect.unreachable(key)
+    },
+  )
 
-    await Promise.all(workers.map(({ set }) => set.refresh()))
-    await Promise.all(ids.map((id) => workers[id % 2]?.leases.runNow(`set:${id}`)))
-
-    const readDetails = async (id: unknown) => (await clients[0]?.inspect(`set:${id}`))?.scheduleDetails
-    for (const id of ids) await waitPatientlyUntil('a success', async () => (await readDetails(id))?.lastSuccess)
-    await waitPatientlyUntil('the deletion', async () => (await readDetails('gone')) === undefined)
-    await Promise.all(workers.map(({ set }) => set.stop()))
-
-    expect(startedIds.sort()).toEqual([1, 1, 2, 2, 3, 3, 4, 4])
-    expect(maxConcurrentRuns).toBe(limit)
-  })
-
-  it('a schedule set stores its problem over an older one or under the longest name, and list hides it', async () => {
-    const [clientA] = clients as [OperatorClient]
-    // The name must leave room for the prefix and the `#permits` suffix.
-    const longestName = 'broken'.padEnd(Math.min(512, firstStore.capabilities.keyBytesMax) - 'app/#permits'.length, 'x')
-    const olderProblem = {
-      key: 'app/broken#health',
-      claim: 'older',
-      holder: 'older',
-      ttlMs: 60_000,
-      meta: { listProblem: 'old' },
-    }
-    await waitPatientlyUntil('the older record', async () => (await firstStore.acquire(olderProblem)).is === 'granted')
-
-    // Eleven invalid entries with long ids, one more than the record names.
-    await using leases = createLeases({
-      store: firstStore,
-      prefix: 'app/',
-      closeStore: false,
-      ...TIMEOUTS,
-      onEvent() {},
-    })
-    const list = () =>
-      Array.from({ length: 11 }, (_, id) => ({ id: `${id}${UNUSUAL_CHARACTERS.repeat(99)}`, cron: '' }))
-    for (const setName of ['broken', longestName]) scheduleEach(leases, setName, { list }, () => {})
-
-    for (const setName of ['broken', longestName]) {
-      const readRecord = async () => JSON.stringify((await firstStore.inspect(`app/${setName}#health`))?.meta ?? null)
-      // This wait must end before the older record expires.
-      await waitUntil('the problem', async () => (await readRecord()).includes('11 entries'), 50_000)
-    }
-    const problems = (await findProblems(clientA)).filter((problem) => problem.name === 'List broken')
-    expect(problems.map(({ key }) => key).sort()).toEqual(['broken', longestName])
-    for await (const { key } of clientA.list({ prefix: 'broken' })) expect.unreachable(key)
-  })
-
-  it('inspect and list show the last run of a schedule, and list hides its internal record', async () => {
+  itWithSchedules('inspect and list show the last run of a schedule, and list hides its internal record', async () => {
     const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
     const task = clientA.schedule('shown', 200, (run) => run.markDone())
     await waitPatientlyUntil('a run', async () => (await clientB.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
@@ -342,33 +359,38 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     expect(listed).toMatchObject([{ key: 'shown', holders: [], schedule: { lastRun: { holder: 'a' } } }])
   })
 
-  it('an error with unusual characters is stored, and a paused schedule starts only the requested run', async () => {
-    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
-    const readDetails = async () => (await clientB.inspect('failing')).scheduleDetails
-    await using leases = createLeases({
-      store: firstStore,
-      prefix: 'app/',
-      closeStore: false,
-      ...TIMEOUTS,
-      onEvent() {},
-    })
+  itWithSchedules(
+    'an error with unusual characters is stored, and a paused schedule starts only the requested run',
+    async () => {
+      const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+      const readDetails = async () => (await clientB.inspect('failing')).scheduleDetails
+      await using leases = createLeases({
+        store: firstStore,
+        prefix: 'app/',
+        closeStore: false,
+        ...TIMEOUTS,
+        onEvent() {},
+      })
 
-    const failingTask = leases.schedule('failing', 20, () => Promise.reject(new Error(UNUSUAL_CHARACTERS.repeat(999))))
-    await waitPatientlyUntil('an error', async () =>
-      (await readDetails())?.runs.some(({ error }) => error?.includes('€')),
-    )
-    await failingTask.stop()
+      const failingTask = leases.schedule('failing', 20, () =>
+        Promise.reject(new Error(UNUSUAL_CHARACTERS.repeat(999))),
+      )
+      await waitPatientlyUntil('an error', async () =>
+        (await readDetails())?.runs.some(({ error }) => error?.includes('€')),
+      )
+      await failingTask.stop()
 
-    expect(await clientB.pause('failing')).toBe(true)
-    expect(await clientB.runNow('failing')).toBe(true)
-    const { requestedAt } = (await readDetails()) ?? {}
+      expect(await clientB.pause('failing')).toBe(true)
+      expect(await clientB.runNow('failing')).toBe(true)
+      const { requestedAt } = (await readDetails()) ?? {}
 
-    const runTimes: Date[] = []
-    const fixedTask = clientA.schedule('failing', 20, (run) => runTimes.push(run.scheduledFor))
-    await waitPatientlyUntil('a success', async () => (await readDetails())?.failuresInARow === 0)
-    await fixedTask.stop()
-    expect(runTimes).toEqual([requestedAt])
-  })
+      const runTimes: Date[] = []
+      const fixedTask = clientA.schedule('failing', 20, (run) => runTimes.push(run.scheduledFor))
+      await waitPatientlyUntil('a success', async () => (await readDetails())?.failuresInARow === 0)
+      await fixedTask.stop()
+      expect(runTimes).toEqual([requestedAt])
+    },
+  )
 
   it('an election records the start and end of its term, and forget deletes the record', async () => {
     const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
@@ -406,29 +428,32 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
       expect(timeMs).toBeLessThan(Date.now() + toleranceMs)
     })
 
-    it("a client whose clock is two hours off reports the skew, and schedules by the store's clock", async () => {
-      const runTimes: number[] = []
-      for (const aheadMs of [0, 7_200_000, -7_200_000]) {
-        const reportedSkewsMs: number[] = []
-        await using leases = createLeases({
-          store: firstStore,
-          closeStore: false,
-          ...TIMEOUTS,
-          clock: createSkewedClock(systemClock, { aheadMs }),
-          onEvent: (event) => void (event.type === 'clock-skew' && reportedSkewsMs.push(event.skewMs)),
-        })
+    itWithSchedules(
+      "a client whose clock is two hours off reports the skew, and schedules by the store's clock",
+      async () => {
+        const runTimes: number[] = []
+        for (const aheadMs of [0, 7_200_000, -7_200_000]) {
+          const reportedSkewsMs: number[] = []
+          await using leases = createLeases({
+            store: firstStore,
+            closeStore: false,
+            ...TIMEOUTS,
+            clock: createSkewedClock(systemClock, { aheadMs }),
+            onEvent: (event) => void (event.type === 'clock-skew' && reportedSkewsMs.push(event.skewMs)),
+          })
 
-        const runsBefore = runTimes.length
-        const task = leases.schedule('skewed', 200, (run) => runTimes.push(run.scheduledFor.getTime()))
-        await waitPatientlyUntil('a run', () => runTimes.length > runsBefore)
-        await task.stop()
+          const runsBefore = runTimes.length
+          const task = leases.schedule('skewed', 200, (run) => runTimes.push(run.scheduledFor.getTime()))
+          await waitPatientlyUntil('a run', () => runTimes.length > runsBefore)
+          await task.stop()
 
-        expect(reportedSkewsMs[0] ?? 0).toBeCloseTo(aheadMs, -5) // within 50 s
-        expect(runTimes.at(-1)).toBeCloseTo(Date.now(), -6) // within 500 s
-      }
+          expect(reportedSkewsMs[0] ?? 0).toBeCloseTo(aheadMs, -5) // within 50 s
+          expect(runTimes.at(-1)).toBeCloseTo(Date.now(), -6) // within 500 s
+        }
 
-      expect(runTimes).toEqual([...new Set(runTimes)].sort())
-    })
+        expect(runTimes).toEqual([...new Set(runTimes)].sort())
+      },
+    )
   }
 
   /** A holder learns of a revoke at its next renewal. */
@@ -468,24 +493,28 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     const leader = clientA.elect('shown/leader', untilAborted)
     await waitPatientlyUntil('a leader', () => leader.lease)
     const standby = clientB.elect('shown/leader', untilAborted)
-    const schedule = clientB.schedule('shown/job', 3_600_000, () => {})
+    const schedules = hasSchedules ? [clientB.schedule('shown/job', 3_600_000, () => {})] : []
 
     // These stores have no wait queue, so they cannot count standbys.
     const standbyCount = ['nats', 'kubernetes', 'quorum'].includes(storeName) ? undefined : 1
     // After a slow listing, the web UI pauses for many times its duration. So the first listing must find the schedule.
-    await waitPatientlyUntil('the schedule', async () => (await clientC.inspect('shown/job')).schedule)
+    if (hasSchedules)
+      await waitPatientlyUntil('the schedule', async () => (await clientC.inspect('shown/job')).schedule)
     const rows = await waitPatientlyUntil('both rows', async () => {
       const { rows } = await fetchListView(ui, { search: 'shown/' })
-      return rows[0]?.waiting?.count === standbyCount && rows[1]?.schedule && rows
+      return rows[0]?.waiting?.count === standbyCount && (!hasSchedules || rows[1]?.schedule) && rows
     })
-    expect(rows).toMatchObject([{ kind: 'leader', holders: [{ holder: 'a' }] }, { kind: 'schedule' }])
+    expect(rows).toMatchObject([
+      { kind: 'leader', holders: [{ holder: 'a' }] },
+      ...schedules.map(() => ({ kind: 'schedule' })),
+    ])
 
     await leader.stop()
     const fetchTerms = async () => (await fetchKeyView(ui, 'shown/leader')).row.terms
     await waitPatientlyUntil('the next term', async () => (await fetchTerms()).length === 2)
     expect(await fetchTerms()).toMatchObject([{ holder: 'a', end: { how: 'released' } }, { holder: 'b' }])
 
-    await Promise.all([standby, schedule].map(stop))
+    await Promise.all([standby, ...schedules].map(stop))
   })
 
   const startPartitions = () => clients.map((leases) => leases.partition('orders', { count: 12, settleMs: 0 }))

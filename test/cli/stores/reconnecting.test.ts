@@ -130,25 +130,6 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_TIMEOUT_MS }, () 
     },
   )
 
-  it.for(redisClients.slice(0, SOAK ? undefined : 1))(
-    'with %o, runs again after its connections to all nodes of a quorum become half-open',
-    async (client, test) => {
-      const servers = await Promise.all([1, 2, 3].map(() => RedisServer.start()))
-      const proxies = await Promise.all(servers.map(({ port }) => tcpProxy({ port })))
-      test.onTestFinished(async () => {
-        await Promise.all([...proxies.map((proxy) => proxy.close()), ...servers.map((server) => server.stop())])
-      })
-      const url = `quorum:${proxies.map(({ host, port }) => `redis://${host}:${port}`)}`
-      const { waitForNewRun, stderr } = await startSchedule(client, url, test)
-
-      for (const proxy of proxies) proxy.halfOpen('server')
-      await waitForNewRun()
-
-      // The warning about schedules on a quorum is printed only once, despite the reconnection.
-      test.expect(stderr().match(/on a quorum, a schedule can/g)).toHaveLength(1)
-    },
-  )
-
   it.runIf(SOAK).for(redisClients.slice(0, 2))(
     'with %o, runs again after its connection to a Cluster node becomes half-open',
     async (client, test) => {
@@ -319,4 +300,23 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_TIMEOUT_MS }, () 
     await holderStore.release(makeGrant('key', 'a'))
     test.expect(await wakeUps.next()).toMatchObject({ done: false })
   })
+})
+
+it('holdfast elect leads again after its connections to all nodes of a quorum become half-open', async (test) => {
+  const servers = await Promise.all([1, 2, 3].map(() => RedisServer.start()))
+  const proxies = await Promise.all(servers.map(({ port }) => tcpProxy({ port })))
+  test.onTestFinished(async () => {
+    await Promise.all([...proxies.map((proxy) => proxy.close()), ...servers.map((server) => server.stop())])
+  })
+  const url = `quorum:${proxies.map(({ host, port }) => `redis://${host}:${port}`)}`
+  const command = ['sh', '-c', 'echo leading; exec sleep 600']
+  const candidate = createWorkspace().start('elect', 'job', '--ttl', '4s', '--store', url, '--', ...command)
+  const countTerms = () => candidate.stdout().split('\n').length - 1
+  await waitUntil('a term', () => countTerms() > 0, RESUME_TIMEOUT_MS)
+
+  // The lease expires before the connections are replaced, which takes 5 seconds.
+  for (const proxy of proxies) proxy.halfOpen('server')
+  const termsBefore = countTerms()
+
+  await waitUntil('another term', () => countTerms() > termsBefore, RESUME_TIMEOUT_MS)
 })

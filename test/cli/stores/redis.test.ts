@@ -476,6 +476,16 @@ describe('the CLI on a quorum of Redis servers', () => {
     }
   })
 
+  it('schedule exits with 64, and advises another store', async () => {
+    const workspace = createWorkspaceOn(`quorum:${nextDatabaseUrl()}`)
+
+    expect(await workspace.holdfast('schedule', 'job', '--every', '1s', '--', 'echo', 'ran')).toMatchObject({
+      code: 64,
+      stdout: '',
+      stderr: expect.stringMatching(/^holdfast: \S*store must not be a quorum.* one Postgres or one Redis.*\n$/),
+    })
+  })
+
   it('run rejects two nodes that are databases of the same server, and doctor names them', async () => {
     const workspace = createWorkspaceOn(`quorum:${redisUrl(server.port)}/1,${redisUrl(server.port)}/2`)
 

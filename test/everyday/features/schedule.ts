@@ -7,6 +7,8 @@ const RUN_SKIPPED = 'HOLDFAST_RUN_SKIPPED'
 const RUN_INTERRUPTED = 'HOLDFAST_RUN_INTERRUPTED'
 
 export default {
+  runsIn: ({ store }) => store !== 'quorum',
+
   jobs: ['report'],
 
   expectSafe({ lines, storeWasUnsafe }) {
@@ -22,10 +24,7 @@ export default {
 
     const mayInterruptRuns = scenario.event === 'crash-loop' || storeFaultWarnings(scenario).length > 0
     return {
-      must: [
-        ...(scenario.event === 'wrong-clock' ? ['HOLDFAST_CLOCK_SKEW'] : []),
-        ...(scenario.store === 'quorum' ? ['HOLDFAST_SCHEDULE_MISCONFIGURED'] : []),
-      ],
+      must: scenario.event === 'wrong-clock' ? ['HOLDFAST_CLOCK_SKEW'] : [],
       // A busy machine skips some runs, because they are only a second apart.
       may: [RUN_SKIPPED, ...storeFaultWarnings(scenario), ...(mayInterruptRuns ? [RUN_INTERRUPTED] : [])],
     }

@@ -5,7 +5,7 @@ import cache from './cache.js'
 import schedule from './schedule.js'
 
 export default {
-  runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
+  runsIn: ({ store }) => ['postgres', 'redis'].includes(store),
   prepare: (pool) => pool.query('create table settlements (id serial, tenant text, time int8, token int8, fee text)'),
   jobs: ['settlement'],
 

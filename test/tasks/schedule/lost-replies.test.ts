@@ -1,7 +1,7 @@
 // An operator's action takes several store calls. It must take effect exactly once, whichever of their replies is lost,
 // and must not undo what another process does in the meantime. The tests run in virtual time.
 import { describe, expect, it } from 'vitest'
-import { createLeases, type OperatorClient, StoreError } from '../../../src/index.js'
+import { type OperatorClient, StoreError } from '../../../src/index.js'
 import type { Fault } from '../../../src/testing/index.js'
 import { MIDNIGHT, untilAborted } from '../cluster.js'
 import { DAY, MINUTE, ObservedCluster, SECOND } from '../health/observed-cluster.js'
@@ -200,20 +200,4 @@ it("runNow returns false if another operator's request for that time is pending 
   )
 
   expect(await cluster.advanceUntilSettled(Promise.all(calls))).toEqual([false, true])
-})
-
-it('pause works after an earlier resume if its first read misses the record, as on a quorum during a write', async () => {
-  const cluster = new DailyJobCluster()
-  await cluster.advance(SECOND)
-  for (const action of ['pause', 'resume'] as const) await cluster.operate(action)
-  await cluster.advance(SECOND)
-
-  // Only the second read shows the earlier resume, which `pause` must not mistake for a concurrent one.
-  let controlReads = 0
-  const inspect = async (key: string) =>
-    key === 'job#ctrl' && ++controlReads === 1 ? null : cluster.store.inspect(key)
-  const operator = createLeases({ store: { ...cluster.store, inspect }, clock: cluster.clock })
-
-  expect(await cluster.advanceUntilSettled(operator.pause('job'))).toBe(true)
-  expect(await cluster.isPaused()).toBe(true)
 })

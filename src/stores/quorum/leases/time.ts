@@ -1,5 +1,5 @@
 // Reads the time of day from the nodes of a quorum. A majority must agree on the time, so that one node with a wrong
-// clock cannot make a scheduled job run early or late.
+// clock cannot shift the times that an election records.
 import type { CallOptions } from '../../../protocol/contract.js'
 import { checkCall, type Quorum, runRound, successfulAnswers } from './quorum.js'
 

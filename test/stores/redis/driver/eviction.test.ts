@@ -130,8 +130,11 @@ it.concurrent.for([
   test.expect(await redisStore(client).acquire(makeAcquireRequest('k', 'a'))).toMatchObject({ is: 'granted' })
 })
 
-it.for([redisStore, redisRecords, redisFence])('%o rejects an allowEviction that is not a boolean', (create, test) => {
-  const client = new Redis({ lazyConnect: true })
+it.for<(client: RedisClient, options: object) => unknown>([redisStore, redisRecords, redisFence])(
+  '%o rejects an allowEviction that is not a boolean',
+  (create, test) => {
+    const client = new Redis({ lazyConnect: true })
 
-  test.expect(() => create(client, { allowEviction: 'false' as never })).toThrow('allowEviction must be')
-})
+    test.expect(() => create(client, { allowEviction: 'false' })).toThrow('allowEviction must be')
+  },
+)
