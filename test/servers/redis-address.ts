@@ -64,15 +64,6 @@ export class RedisPrimaryEndpoint {
     return this.#servers[0]
   }
 
-  /** Restarts the replica, and waits until it has synced again. */
-  async restartReplica(): Promise<void> {
-    const [primary, replica] = this.#servers
-    await replica.kill()
-    await replica.start()
-    await waitUntil('the replica has synced', () => hasReplicationInfo(replica, 'master_link_status:up'))
-    await waitUntil('the primary lists its replica', () => hasReplicationInfo(primary, 'state=online'))
-  }
-
   /** Swaps the roles, and sends new connections to the new primary. Open connections stay with the old one. */
   async failOver(): Promise<void> {
     const [primary, replica] = this.#servers

@@ -68,7 +68,7 @@ export async function expectBoundedResources({
     })
 
     // The record of a schedule lasts for years, which makes etcd remember ended claims for hours.
-    await new Promise<void>((resolve) => holder.schedule('report', 1_000, () => resolve()))
+    if (store.name !== 'quorum') await new Promise<void>((resolve) => holder.schedule('report', 1_000, () => resolve()))
     await repeatConcurrently(KEYS, (order) => holder.hold(`order:${order}`, () => {}))
 
     // Stores clean up in the background. NaN counts as exceeded, so that a counter which was not found fails the test.

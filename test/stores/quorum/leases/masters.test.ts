@@ -181,7 +181,7 @@ describe('five masters', () => {
     await waitUntilGrantedEverywhere(nodes, key, oldLease.grant.claim)
     await registers.write(oldLease.grant)
 
-    // Without `waitAfterLossMs`, there are now two holders at once.
+    // A client that connects after the restarts does not wait without `waitAfterLossMs`, so there are two holders.
     await restartEmpty(0, 1, 2)
     const newHolder = await fixture.connect()
     const newLeases = createLeases({ ...LONG_TIMEOUTS, store: newHolder.store })
@@ -327,7 +327,7 @@ describe('five masters', () => {
     contender.proxies[4]?.heal()
 
     await waitUntil('the claim to end on node 4', async () => {
-      const answer = await directNodes[4]?.acquire(makeAcquireRequest(key, 'late'))
+      const answer = await holder.nodes[4]?.acquire(makeAcquireRequest(key, 'late'))
       return answer?.is === 'held' && answer.because === 'ended'
     })
     expect(await claimsOnMasters(key)).not.toContain('late')

@@ -203,7 +203,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () 
     ['ioredis 6', { retryStrategy: null }],
     ['node-redis 6', { socket: { reconnectStrategy: false } }],
   ])('%s: locks resume after a restart, even if the client never reconnects', async ([clientName, options], test) => {
-    const server = await startServer(test)
+    const server = await startServer(test, '--appendonly', 'yes')
     const connection = openConnection(() => getClientKind(clientName).create.standalone(server.port, options), test)
     const takeLock = createLockProbe(redisStore(connection), test)
     await waitForSuccess(takeLock, 'at first')

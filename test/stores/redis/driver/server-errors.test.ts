@@ -66,7 +66,7 @@ it('an ACL failure inside a script is a permanent error, in the wording of Redis
 })
 
 describe.each(clientKinds)('$name', (kind) => {
-  it('LOADING: while the server loads data, an acquire waits or fails with advice, and leases survive', async () => {
+  it('LOADING: while the server loads data, a renewal waits or fails with advice, and leases survive', async () => {
     const server = await startServer(...SLOW_LOADING_ARGS)
     const store = await connectStore(server, kind)
     await acquireOrThrow(store, 'a', 'a')
@@ -80,10 +80,10 @@ describe.each(clientKinds)('$name', (kind) => {
     await redisCli(server.port, 'config', 'set', 'key-load-delay', '1000') // the rest takes about a second
 
     // ioredis holds commands back until the server is ready. A client that sends them earlier gets LOADING.
-    const result = await store.acquire(makeAcquireRequest('b', 'b')).catch((thrown: unknown) => thrown)
+    const result = await store.renew([{ key: 'a', claim: 'a', ttlMs: 3_600_000 }]).catch((thrown: unknown) => thrown)
     if (result instanceof Error)
       expect(result).toMatchObject({ outcome: 'none', message: expect.stringContaining('still loading its data') })
-    else expect(result).toMatchObject({ is: 'granted' })
+    else expect(result).toMatchObject([{ is: 'renewed' }])
 
     await waitUntil('the end of loading', async () => !(await redisCli(server.port, 'get', 'x')).includes('LOADING'))
     expect(await store.renew([{ key: 'a', claim: 'a', ttlMs: 7_200_000 }])).toMatchObject([{ is: 'renewed' }])

@@ -192,10 +192,9 @@ describe('one server', () => {
 
     await waitUntil('the loss', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'expired' })
-    const nextLease = await leases.acquire(key)
-    expect(nextLease.token).toBeGreaterThan(lease.token)
+    // This store would withhold the grant for one TTL, whereas a new one does not know of the restart.
+    expect(await acquireOrThrow(redisStore(client), key, 'next')).toBeGreaterThan(lease.token)
 
-    await nextLease.release()
     await leases.close()
     client.disconnect()
     await server.stop()

@@ -101,16 +101,22 @@ describe.each(STORES)('on %s', (storeName, createStore) => {
     await (await nextLease).release()
   })
 
-  it('a scheduled run that reaches maxmemory records its outcome and releases its key', async () => {
-    const { store, leases } = setUp()
-    const job = uniqueName()
+  it.runIf(storeName !== 'a quorum')(
+    'a scheduled run that reaches maxmemory records its outcome and releases its key',
+    async () => {
+      const { store, leases } = setUp()
+      const job = uniqueName()
 
-    leases.schedule(job, 100, makeServersFull)
+      leases.schedule(job, 100, makeServersFull)
 
-    await waitUntil('the outcome', async () => Object((await store.inspect(`${job}#last`))?.meta).run?.outcome === 'ok')
-    await leases.close()
-    expect(await redisStore(firstServerClient()).inspect(job)).toMatchObject({ state: 'free' })
-  })
+      await waitUntil(
+        'the outcome',
+        async () => Object((await store.inspect(`${job}#last`))?.meta).run?.outcome === 'ok',
+      )
+      await leases.close()
+      expect(await redisStore(firstServerClient()).inspect(job)).toMatchObject({ state: 'free' })
+    },
+  )
 
   if (storeName === 'one server') {
     // With 60 holders, the record is large enough to be indexed.

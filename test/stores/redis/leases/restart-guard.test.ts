@@ -179,10 +179,9 @@ describe.concurrent('after a restart', () => {
   })
 })
 
-it.concurrent('after a failover to a replica that is younger than the store, a grant does not wait', async (test) => {
+it.concurrent('after a failover to a young replica, a grant does not wait', async (test) => {
   const endpoint = await startAddress(test)
   const store = await openUsedStore(() => ioredis.create.standalone(endpoint.proxy.port), test)
-  await endpoint.restartReplica()
 
   await endpoint.failOver()
 
