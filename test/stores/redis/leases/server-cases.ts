@@ -74,17 +74,15 @@ export const serverCases: ServerCase[] = [
       )
       await realSleep(3_000)
 
-      // A replica rejects a SET before it runs, so the statistics count it separately. A script does run.
+      // An attempt is either a script or a plain SET, which a replica rejects before it runs. The statistics also count
+      // the SETs inside a script, so those are ignored.
       const stats = await redisCli(port, 'info', 'commandstats')
-      let commandCount = 0
-      for (const [line] of stats.matchAll(/cmdstat_(?:set|evalsha|eval):.*/g)) {
-        if (line.startsWith('cmdstat_set:')) commandCount += Number(/rejected_calls=(\d+)/.exec(line)?.[1])
-        else commandCount += Number(/calls=(\d+)/.exec(line)?.[1])
-      }
+      const scriptCount = Number(/cmdstat_evalsha:calls=(\d+)/.exec(stats)?.[1] ?? 0)
+      const commandCount = scriptCount || Number(/cmdstat_set:.*rejected_calls=(\d+)/.exec(stats)?.[1])
       const elapsedMs = Math.round(performance.now() - startedMs)
       // The backoff is 50, 100, 200, ... 2,000 ms, each shortened by up to half. That allows each waiter at most about
       // eight attempts in three seconds.
-      expectThat(commandCount < 30 * 20, `${commandCount} commands in ${elapsedMs} ms by 30 waiters`)
+      expectThat(commandCount < 30 * 10, `${commandCount} commands in ${elapsedMs} ms by 30 waiters`)
       expectThat(lease.held, 'the lease was lost, although the server kept its record')
 
       await redisCli(port, 'replicaof', 'no', 'one')
