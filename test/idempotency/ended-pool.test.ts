@@ -2,7 +2,7 @@
 // retries would keep the process alive.
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
-import postgresJs from 'postgres'
+import postgresJs from 'postgres4'
 import { expect, it, vi } from 'vitest'
 import { once } from '../../src/idempotency/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'

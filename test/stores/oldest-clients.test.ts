@@ -56,7 +56,8 @@ interface Client {
 
 const CLIENTS: readonly Client[] = [
   { name: 'pg', start: startPostgres },
-  { name: 'postgres', start: startPostgres },
+  // Version 3 only serves the fence.
+  { name: 'postgres', extraPackages: { pg: 'pg' }, start: startPostgres },
   { name: 'mysql2', start: startMysql },
   { name: 'mongodb', start: startMongodb },
   { name: 'mongoose', extraPackages: { mongodb: 'mongoose/node_modules/mongodb' }, start: startMongodb },

@@ -1,7 +1,7 @@
 // How write-behind saves and deletes values on Postgres. Each cache saves only its own journal entries, and a key that
 // is locked, hangs or is rejected blocks neither other keys nor the application.
 import type { Pool, PoolClient } from 'pg'
-import postgresJs from 'postgres'
+import postgresJs from 'postgres4'
 import { expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
 import { systemClock } from '../../../src/core/clock.js'

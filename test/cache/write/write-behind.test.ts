@@ -1,7 +1,7 @@
 // Write-behind on Postgres and Redis: `set` appends a value to the journal, every process can read it immediately, and
 // the values are saved to their rows later, in order.
 import type { PoolClient } from 'pg'
-import postgresJs from 'postgres'
+import postgresJs from 'postgres4'
 import { expect, it, onTestFinished } from 'vitest'
 import type { JournalBackend } from '../../../src/cache/write/journal.js'
 import { postgresJournal } from '../../../src/stores/postgres/index.js'

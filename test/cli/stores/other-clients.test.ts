@@ -7,6 +7,7 @@ import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
+import { findClientFolder } from '../client-folder.js'
 import { addNodeOption, CLI_PATH, createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
@@ -17,7 +18,7 @@ const HOST = '127.0.0.1'
 function createProject(client: string, url: string, modulesFolder = 'node_modules'): Workspace {
   const workspace = createWorkspace()
   mkdirSync(workspace.file('node_modules'))
-  symlinkSync(fileURLToPath(new URL(`${modulesFolder}/${client}`, ROOT)), workspace.file(`node_modules/${client}`))
+  symlinkSync(findClientFolder(client, modulesFolder), workspace.file(`node_modules/${client}`))
   if (url !== '') workspace.env.HOLDFAST_STORE = url
   return workspace
 }

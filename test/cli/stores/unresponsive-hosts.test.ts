@@ -1,7 +1,6 @@
 // If the first hosts in a URL accept connections but never respond, the CLI must use a later host, even for its first
 // store call.
 import { mkdirSync, symlinkSync } from 'node:fs'
-import { fileURLToPath } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { findUnresponsiveHosts, PROBE_GREETINGS } from '../../../src/cli/stores/unresponsive-hosts.js'
 import { tcpProxy } from '../../../src/testing/proxy.js'
@@ -10,6 +9,7 @@ import { NatsServer } from '../../servers/nats.js'
 import { freePort } from '../../servers/ports.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
+import { findClientFolder } from '../client-folder.js'
 import { createWorkspace } from '../harness.js'
 
 const HOST = '127.0.0.1'
@@ -31,8 +31,7 @@ async function expectRunToSkipUnresponsiveHosts(
   const workspace = createWorkspace()
   if (client !== undefined) {
     mkdirSync(workspace.file('node_modules'))
-    const clientFolder = new URL(`../../../node_modules/${client}`, import.meta.url)
-    symlinkSync(fileURLToPath(clientFolder), workspace.file(`node_modules/${client}`))
+    symlinkSync(findClientFolder(client), workspace.file(`node_modules/${client}`))
   }
   const ports = [await startHangingProxy(server), await startHangingProxy(server), server.port]
   const url = urlTemplate.replace('HOSTS', ports.map((port) => `${HOST}:${port}`).join())
@@ -49,8 +48,10 @@ it.each([
 ])('with %s, run works although the first two hosts are unresponsive', async (urlTemplate, startServer) => {
   const server = await startServer()
   onTestFinished(() => server.stop())
+  // Only postgres.js takes several hosts.
+  const client = urlTemplate.startsWith('postgres:') ? 'postgres' : undefined
 
-  await expectRunToSkipUnresponsiveHosts(urlTemplate, server)
+  await expectRunToSkipUnresponsiveHosts(urlTemplate, server, client)
 })
 
 describe('Redis', () => {

@@ -56,9 +56,17 @@ async function connectPg(packageName, connectionString) {
   return postgresFeatures(pool, async (work) => runAndRollBack(await pool.connect(), work))
 }
 
+/** The store and the records refuse version 3, so they get a pg pool. */
 async function connectPostgresJs(packageName, url) {
   const sql = (await import(packageName)).default(url)
-  return postgresFeatures(sql, sql.begin)
+  const pgFeatures = await connectPg('pg', url)
+  const { postgresFence } = await import('holdfast/postgres')
+  const fence = postgresFence()
+  return {
+    ...pgFeatures,
+    fencedWrites: [(grant) => fence.transaction(sql, grant), (grant) => sql.begin((tx) => fence.admit(tx, grant))],
+    close: () => Promise.all([sql.end(), pgFeatures.close()]),
+  }
 }
 
 async function connectMysql2(packageName, uri) {

@@ -1,7 +1,7 @@
 // Connects to Postgres with each supported client library, so that a test can run once for each of them.
 import pg from 'pg'
-import postgres from 'postgres'
-import postgres4 from 'postgres4'
+import postgres3 from 'postgres'
+import postgres from 'postgres4'
 import type { PostgresClient, PostgresStoreOptions } from '../../../src/stores/postgres/index.js'
 
 export interface ConnectedClient {
@@ -38,14 +38,16 @@ export const clientKinds: readonly ClientKind[] = [
       return { client, close: () => client.end({ timeout: 1 }) }
     },
   },
-  {
-    name: 'postgres.js 4',
-    open(url, max = 10) {
-      const client = postgres4(url, { max, onnotice: () => {} })
-      return { client, close: () => client.end({ timeout: 1 }) }
-    },
-  },
 ]
+
+/** Only fences and the `tx` of `onceInTransaction` accept this version. */
+export const postgresJs3: ClientKind = {
+  name: 'postgres.js 3',
+  open(url, max = 10) {
+    const client = postgres3(url, { max, onnotice: () => {} })
+    return { client, close: () => client.end({ timeout: 1 }) }
+  },
+}
 
 export function getClientKind(name: 'pg' | 'postgres.js'): ClientKind {
   const kind = clientKinds.find((candidate) => candidate.name === name)

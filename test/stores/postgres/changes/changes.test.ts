@@ -1,7 +1,7 @@
 // A cache follows row changes in Postgres, from triggers or from logical replication. Covers which changes it receives,
 // how it recovers from a lost slot or position, and the errors during setup.
 import { Cluster } from 'ioredis5'
-import postgresJs from 'postgres'
+import postgresJs from 'postgres4'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'

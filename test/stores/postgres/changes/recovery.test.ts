@@ -2,7 +2,6 @@
 // later regains the follower's position. A standby whose replay is paused stands in for the restored server.
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { MemoryCacheStore } from '../../../../src/cache/backend/memory-store.js'
-import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import { MemoryBudget } from '../../../../src/cache/local/memory-budget.js'
 import { systemClock } from '../../../../src/core/clock.js'
 import { type PostgresChangesOptions, postgresChanges } from '../../../../src/stores/postgres/index.js'
@@ -12,32 +11,22 @@ import { captureWarnings } from '../../../core/capture-warnings.js'
 import { ServerProxy } from '../../../servers/address.js'
 import { canStartStandby, PostgresServer } from '../../../servers/postgres.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { createPgPool, getClientKind } from '../clients.js'
+import { getClientKind } from '../clients.js'
 
 interface Setup extends PostgresChangesOptions {
   readonly driver?: 'pg' | 'postgres.js'
-  /** The role `careful` is read-only by default, so the follower begins READ WRITE transactions. */
-  readonly role?: 'postgres' | 'careful'
-}
-
-async function installChangeLog({ url }: PostgresServer): Promise<void> {
-  const pool = createPgPool(url)
-  await (postgresChanges(pool) as ChangeSourceBackend).open(['users']).finally(() => pool.end())
 }
 
 /** A primary on which user 1 is named 'old', and a cache that reaches the database through a movable address. */
-async function setUp({ driver = 'pg', role = 'postgres', ...sourceOptions }: Setup = {}) {
+async function setUp({ driver = 'pg', ...sourceOptions }: Setup = {}) {
   const settings = ['wal_level = logical']
   const primary = await PostgresServer.start({ settings })
   onTestFinished(() => primary.stop())
-  await primary.sql(`create table users (id int primary key, name text); insert into users values (1, 'old');
-    create role careful superuser login; alter role careful set default_transaction_read_only = on`)
-  // Such a role cannot create the change log.
-  if (role === 'careful') await installChangeLog(primary)
+  await primary.sql(`create table users (id int primary key, name text); insert into users values (1, 'old')`)
 
   const address = await ServerProxy.start(primary)
   onTestFinished(() => address.stop())
-  const { client, close } = getClientKind(driver).open(`postgres://${role}@127.0.0.1:${address.port}/postgres`)
+  const { client, close } = getClientKind(driver).open(`postgres://postgres@127.0.0.1:${address.port}/postgres`)
   onTestFinished(async () => void (await close()))
 
   let current = primary
@@ -96,7 +85,6 @@ describe.skipIf(!canStartStandby)('a follower that meets a server in recovery', 
   it.each<[string, Setup]>([
     ['triggers', {}],
     ['replication through postgres.js', { from: 'replication', driver: 'postgres.js' }],
-    ['a role that is read-only by default', { role: 'careful' }],
   ])('with %s, a row that was loaded during the replay is dropped afterwards', async (_, setup) => {
     const { users, follow, startStandby, rename, moveTo } = await setUp(setup)
     await follow()

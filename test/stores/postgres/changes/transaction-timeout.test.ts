@@ -1,6 +1,6 @@
 // Decoding a large transaction can take longer than the `transaction_timeout` of Postgres 17 and newer. It would then
 // start again at the first row, so the follower turns that timeout off.
-import postgresJs from 'postgres'
+import postgresJs from 'postgres4'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import { systemClock } from '../../../../src/core/clock.js'

@@ -3,7 +3,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import pg from 'pg'
-import postgres from 'postgres'
+import postgres from 'postgres4'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'

@@ -2,7 +2,6 @@
 // its tables from the API's role `anon` with row security, or warns about those that stay exposed. The first attempt is
 // a single background request. If that fails, a second attempt hides the tables one at a time.
 import type pg from 'pg'
-import postgres from 'postgres'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
@@ -12,7 +11,6 @@ import { createClientExecutor } from '../../../../src/stores/postgres/driver/app
 import { MIGRATION_CALL } from '../../../../src/stores/postgres/driver/catalog.js'
 import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js'
 import { buildNames } from '../../../../src/stores/postgres/driver/names.js'
-import { isQueued } from '../../../../src/stores/postgres/driver/postgres-js.js'
 import {
   type PostgresClient,
   postgresChanges,
@@ -330,38 +328,6 @@ it('a change log that is starting sends no other statement while it hides its ta
   expect(sentDuringScript).toEqual([])
 })
 
-it.each(Object.entries({ leases: startLeases, records: startRecords, journal: startJournal }))(
-  'postgres.js 3 through PgBouncer: no query is pipelined while a start of the %s waits for a locked table',
-  async (_, start) => {
-    const schema = await createExposedSchema(start)
-    const warnedTables = watchWarnings(schema)
-    const exposedTables = await listOpenTables(schema)
-    const sql = postgres(bouncer.url, { max: 1, prepare: false, onnotice: () => {} })
-    onTestFinished(() => sql.end({ timeout: 0 }))
-    await lockLikeBackup(exposedTables)
-
-    const spies = [vi.spyOn(PostgresDriver.prototype, 'run'), vi.spyOn(PostgresDriver.prototype, 'script')]
-    const isMigrating = () =>
-      spies.some(({ mock }) =>
-        mock.calls.some(
-          ([, { label }], i) => label.includes('migration') && mock.settledResults[i]?.type === 'incomplete',
-        ),
-      )
-
-    await start(sql, schema)
-
-    // The application keeps sending queries until the warning, which follows the last request of the second attempt.
-    while (warnedTables().length === 0) {
-      await new Promise(setImmediate)
-      const query = sql`select ${1}::int as one`.execute()
-      await Promise.resolve() // lets the driver send or queue the query
-      if (isMigrating()) expect(isQueued(query as object)).toBe(true)
-      expect(await query).toEqual([{ one: 1 }])
-    }
-    expect(warnedTables()).toEqual(exposedTables)
-  },
-)
-
 /** Creates a store and makes one call, which starts hiding its tables in the background. */
 type OpenAndUse = (client: PostgresClient, schema: string, clock: Clock) => Promise<{ close(): Promise<void> }>
 
@@ -377,7 +343,7 @@ const openAndUseRecords: OpenAndUse = async (client, schema, clock) => {
   return store
 }
 
-// postgres.js 3 queues queries behind the requests that hide the tables, and `sql.end()` would not wait for them.
+// The application usually ends its pool next, which would interrupt the requests that hide the tables.
 describe.each([
   { name: 'leases', start: startLeases, openAndUse: openAndUseLeases },
   { name: 'records', start: startRecords, openAndUse: openAndUseRecords },

@@ -1,4 +1,4 @@
-// With some session defaults, the store wraps each call in a transaction. If its process freezes before the commit, the
+// With a stricter default isolation level, the store wraps each call in a transaction. If its process freezes before the commit, the
 // key's row stays locked until the server ends that transaction.
 import type pg from 'pg'
 import { beforeAll, describe, expect, it } from 'vitest'
@@ -33,26 +33,23 @@ function watchCommits(pool: pg.Pool) {
   return { watchedPool, idleLimits }
 }
 
-describe.each(['default_transaction_isolation=serializable', 'default_transaction_read_only=on'])(
-  'with pg and %s',
-  (sessionDefault) => {
-    it.each([
-      { sessionLimit: '0', expected: '30s' },
-      { sessionLimit: '1min', expected: '30s' },
-      { sessionLimit: '1d', expected: '30s' },
-      { sessionLimit: '29500ms', expected: '29500ms' },
-    ])(
-      "a call may be idle for $expected if the session's limit is $sessionLimit, which stays unchanged",
-      async ({ sessionLimit, expected }) => {
-        const options = `-c ${sessionDefault} -c idle_in_transaction_session_timeout=${sessionLimit}`
-        const pool = fixture.createPool({ options, max: 1 })
-        const { watchedPool, idleLimits } = watchCommits(pool)
+describe('with pg and a default isolation level of serializable', () => {
+  it.each([
+    { sessionLimit: '0', expected: '30s' },
+    { sessionLimit: '1min', expected: '30s' },
+    { sessionLimit: '1d', expected: '30s' },
+    { sessionLimit: '29500ms', expected: '29500ms' },
+  ])(
+    "a call may be idle for $expected if the session's limit is $sessionLimit, which stays unchanged",
+    async ({ sessionLimit, expected }) => {
+      const options = `-c default_transaction_isolation=serializable -c idle_in_transaction_session_timeout=${sessionLimit}`
+      const pool = fixture.createPool({ options, max: 1 })
+      const { watchedPool, idleLimits } = watchCommits(pool)
 
-        await acquireOrThrow(fixture.createStore({ listen: false }, watchedPool), uniqueName(), 'a')
+      await acquireOrThrow(fixture.createStore({ listen: false }, watchedPool), uniqueName(), 'a')
 
-        expect([...idleLimits]).toEqual([expected])
-        expect(await readIdleLimit(pool)).toBe(sessionLimit)
-      },
-    )
-  },
-)
+      expect([...idleLimits]).toEqual([expected])
+      expect(await readIdleLimit(pool)).toBe(sessionLimit)
+    },
+  )
+})

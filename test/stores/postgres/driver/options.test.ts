@@ -1,7 +1,7 @@
 // An application can configure how its client parses SQL and returns rows. Leases, idempotency records and fences must
 // work with each of these options.
 import type pg from 'pg'
-import postgres from 'postgres'
+import postgres from 'postgres4'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { fingerprintOf, once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import {

@@ -13,11 +13,10 @@ import { drizzle } from 'drizzle-orm/postgres-js'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { createCache } from '../../../../src/cache/index.js'
 import { deferred } from '../../../../src/core/deferred.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { runInTransaction } from '../../../../src/stores/postgres/driver/transaction.js'
-import { postgresFence, postgresJournal, postgresRecords } from '../../../../src/stores/postgres/index.js'
+import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { requireOldClient } from '../../older-clients.js'
 import { captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
@@ -64,16 +63,6 @@ const ENTRY_POINTS = {
     const records = fixture.closeAfterSuite(postgresRecords(fixture.createPool()))
     const options = { key: uniqueName(), fingerprint: 'f' }
     await sql.begin((tx) => onceInTransaction(tx, records, options, async () => void (await work(tx))))
-  },
-  async 'the journal'(sql, work) {
-    const cache = createCache()
-    const saveError = deferred<unknown>()
-    const writeBehind = postgresJournal(sql, {
-      everyMs: 10,
-      save: (tx) => captureError(work(tx)).then(saveError.resolve),
-    })
-    await cache.namespace(uniqueName(), { writeBehind }).set('a', 1)
-    expect(await saveError.promise.finally(() => cache.close())).toBeUndefined()
   },
 } satisfies Record<string, (sql: postgres.Sql, work: Work) => Promise<unknown>>
 

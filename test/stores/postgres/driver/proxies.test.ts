@@ -1,7 +1,7 @@
 // A proxy must never respond in place of the primary. Cloudflare Hyperdrive answers a repeated statement from its
 // cache, so Holdfast must not repeat one. Pgpool-II can also cache, and sends SELECTs to a replica.
 import pg from 'pg'
-import postgres from 'postgres'
+import postgres from 'postgres4'
 import { describe, expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import {

@@ -1,8 +1,6 @@
 // A blue/green switchover retires the old primary with `default_transaction_read_only`, and then moves the address.
-// Unlike a standby, the retired server accepts a write that overrides this setting. Holdfast may therefore override it
-// only if it was set for a role, client or session in particular.
+// Unlike a standby, the retired server accepts a write that overrides this setting. Holdfast therefore never does.
 import { mkdirSync, symlinkSync } from 'node:fs'
-import { fileURLToPath } from 'node:url'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
 import { once } from '../../../../src/idempotency/index.js'
@@ -13,6 +11,7 @@ import {
   postgresStore,
 } from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { findClientFolder } from '../../../cli/client-folder.js'
 import { createWorkspace } from '../../../cli/harness.js'
 import { runCliInProcess } from '../../../cli/in-process.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -157,7 +156,7 @@ describe.each(clientKinds)('with $name', (kind) => {
   })
 
   it.each(['role careful', 'role careful in database postgres', 'client', 'session'])(
-    'leases and once still write if only the %s is read-only by default',
+    'leases and once write nothing if the %s is read-only by default',
     async (source) => {
       if (source.startsWith('role')) await makeReadOnly(source)
       const { url } = await createAddress('careful')
@@ -167,14 +166,14 @@ describe.each(clientKinds)('with $name', (kind) => {
 
       for (const feature of [FEATURES.leases, FEATURES.once]) {
         const key = uniqueName()
-        await feature(client)(key)
-        expect(await isWritten(blue, key)).toBe(true)
+        expect(await captureError(feature(client)(key))).toMatchObject(READ_ONLY_ERROR)
+        expect(await isWritten(blue, key)).toBe(false)
       }
     },
   )
 })
 
-it.each(['system', 'database postgres', 'role all'])(
+it.each(['system', 'database postgres', 'role all', 'role app'])(
   'after `alter %s` has set a read-only default, the SQL in the error allows the writes of a running store',
   async (target) => {
     await makeReadOnly(target)
@@ -199,8 +198,7 @@ describe.each(['pg', 'postgres'])('the CLI with the package %s', (driver) => {
   function createProject(url: string) {
     const workspace = createWorkspace()
     mkdirSync(workspace.file('node_modules'))
-    const path = `node_modules/${driver}`
-    symlinkSync(fileURLToPath(new URL(`../../../../${path}`, import.meta.url)), workspace.file(path))
+    symlinkSync(findClientFolder(driver), workspace.file(`node_modules/${driver}`))
     workspace.env.HOLDFAST_STORE = url
     return workspace
   }
@@ -225,18 +223,19 @@ describe.each(['pg', 'postgres'])('the CLI with the package %s', (driver) => {
     expect(await isWritten(green, key)).toBe(true)
   })
 
-  it("doctor rates a role's read-only default as a note, and that of the server as a problem", async () => {
+  it('doctor rates the read-only default of a role or of the server as a problem', async () => {
     const runDoctorAs = async (role: string) => {
       const { stdout } = await runCliInProcess(createProject((await createAddress(role)).url), 'doctor', '--json')
       const { findings } = JSON.parse(stdout) as { findings: { what: string }[] }
       return findings.filter(({ what }) => what === 'rights of this role' || what === SETTING)
     }
 
+    const advice = expect.stringContaining(`alter role ROLE set ${SETTING} = off`)
+
     await makeReadOnly('role careful')
-    expect(await runDoctorAs('careful')).toMatchObject([{ level: 'ok' }, { level: 'note' }])
+    expect(await runDoctorAs('careful')).toMatchObject([{ what: SETTING, level: 'problem', advice }])
 
     await makeReadOnly('system')
-    const advice = expect.stringContaining(`alter role ROLE set ${SETTING} = off`)
     expect(await runDoctorAs('app')).toMatchObject([{ what: SETTING, level: 'problem', advice }])
   })
 })

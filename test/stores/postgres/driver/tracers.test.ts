@@ -138,7 +138,8 @@ describe.each([
     await expect(transaction).rejects.toMatchObject({ code: DIVISION_BY_ZERO })
   })
 
-  it('behind Sentry, write-behind sets no property on the client', async () => {
+  // The journal refuses version 3.
+  it.runIf(version === 4)('behind Sentry, write-behind sets no property on the client', async () => {
     const name = uniqueName()
     const writtenProperties = new Set<string | symbol>()
     const sql = withSentry(

@@ -16,7 +16,7 @@ import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { type FenceEvent, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { captureWarnings } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { clientKinds } from '../clients.js'
+import { clientKinds, postgresJs3 } from '../clients.js'
 import { acquireOrThrow, captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 const SERIALIZATION_FAILURE = '40001'
@@ -328,11 +328,11 @@ it('onceInTransaction in repeated fenced transactions leaks no listeners on thei
   expect(await countListeners()).toBe(firstCount)
 })
 
-it.each(clientKinds)(
+it.each([...clientKinds, postgresJs3])(
   'with $name, concurrent calls of onceInTransaction each run once in a transaction, and a pool is rejected',
   async (kind) => {
     const { client } = fixture.closeAfterSuite(kind.open(fixture.server.url))
-    const records = fixture.closeAfterSuite(postgresRecords(client, { table: uniqueName('records') }))
+    const records = fixture.closeAfterSuite(postgresRecords(fixture.createPool(), { table: uniqueName('records') }))
     const executedKeys: string[] = []
     const runOnce = (tx: unknown, key: string) =>
       onceInTransaction(tx as never, records, { key, fingerprint: 'f' }, () => executedKeys.push(key) && key)

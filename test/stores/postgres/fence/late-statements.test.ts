@@ -79,7 +79,7 @@ const createJournalRunner =
 const journalRunners: LateStatementSubject['journal'] = {}
 for (const call of ['save', 'delete'] as const) {
   for (const { name, open } of clientKinds) {
-    journalRunners[`the journal's ${call} on ${name === 'postgres.js' ? 'postgres.js 3' : name}`] = () => {
+    journalRunners[`the journal's ${call} on ${name}`] = () => {
       const { client, close } = open(fixture.server.url)
       return { runFenced: createJournalRunner(call, client), close }
     }

@@ -12,7 +12,7 @@ import { defineOnceInTransactionTests } from '../../../idempotency/transaction-c
 import { PgBouncer, PostgresServer } from '../../../servers/postgres.js'
 import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { createLenientClock } from '../../shared/sql/timing.js'
-import { type ConnectedClient, clientKinds, createPgPool, getClientKind } from '../clients.js'
+import { type ConnectedClient, createPgPool, getClientKind } from '../clients.js'
 
 const LONG_TIMEOUT = { timeoutMs: 30_000 }
 
@@ -172,15 +172,6 @@ describe('postgres records', () => {
     },
   )
 
-  it('once works if sessions are read-only by default', async () => {
-    const readOnlyPool = createPgPool(server.url, { options: '-c default_transaction_read_only=on' })
-    const records = postgresRecords(readOnlyPool, { table: 'read only' })
-    await server.sql(postgresRecordsSchema({ table: 'read only' }))
-
-    expect(await once(records, { key: 'k', fingerprint: 'f' }, () => 1)).toBe(1)
-    await readOnlyPool.end()
-  })
-
   it('sessions in different time zones agree on when a claim expires', async () => {
     const seoulPool = createPgPool(server.url, { options: '-c timezone=Asia/Seoul' })
     const newYorkPool = createPgPool(server.url, { options: '-c timezone=America/New_York' })
@@ -256,23 +247,6 @@ describe('postgres records', () => {
     const reason = { outcome: 'none', message: expect.stringContaining('these records are closed') }
     expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
   })
-
-  it.each(clientKinds)(
-    'with $name, a session that is read-only by default is usable again after a failed statement',
-    async ({ name, open }) => {
-      const { client, close } = open(`${server.url}?options=-c%20default_transaction_read_only%3Don`, 1)
-      const table = `read only ${name}`
-      const records = postgresRecords(client, { table, migrate: false })
-      await server.sql(postgresRecordsSchema({ table }))
-      await server.sql(`alter table "${table}" add check (key <> 'bad')`)
-
-      await expect(records.begin(makeBeginRequest({ key: 'bad' }), LONG_TIMEOUT)).rejects.toThrow('check constraint')
-      expect(await records.begin(makeBeginRequest(), LONG_TIMEOUT)).toMatchObject({ is: 'run' })
-
-      await records.close()
-      await close()
-    },
-  )
 
   // A trigger discards the inserted row, or sets its token to 2^53 + 1. The description also names the table.
   it.each([

@@ -102,11 +102,9 @@ export const CALLBACK_OUTCOMES: Readonly<Record<string, CallbackOutcomes>> = {
   'fence.transaction on postgres.js 3': POSTGRES_JS_3,
   'fence.transaction on postgres.js 4': POSTGRES_JS,
   "the journal's save on pg": PG_JOURNAL,
-  "the journal's save on postgres.js 3": POSTGRES_JS_3,
-  "the journal's save on postgres.js 4": POSTGRES_JS,
+  "the journal's save on postgres.js": POSTGRES_JS,
   "the journal's delete on pg": PG_JOURNAL,
-  "the journal's delete on postgres.js 3": POSTGRES_JS_3,
-  "the journal's delete on postgres.js 4": POSTGRES_JS,
+  "the journal's delete on postgres.js": POSTGRES_JS,
   'fence.transaction on mysql2': {
     'a statement after the rollback': 'rejects, stores 0',
     'a statement after the commit': 'rejects, stores 0',
