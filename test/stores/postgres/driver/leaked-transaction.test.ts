@@ -1,33 +1,36 @@
 // The application shares its pg pool with Holdfast, and a connection in that pool has an open transaction. That is a
 // mistake after a missed rollback, but scripts and tests also do it on purpose.
-import type pg from 'pg'
-import { beforeAll, beforeEach, describe, expect, it, vi } from 'vitest'
-import { warn } from '../../../../src/core/warnings.js'
+import pg from 'pg'
+import { beforeAll, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
+import type { Query } from '../../../../src/stores/postgres/driver/pg-pool.js'
 import { type PostgresClient, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
+import { VirtualClock } from '../../../../src/testing/index.js'
+import { PgBouncer } from '../../../servers/postgres.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { requireOldClient } from '../../older-clients.js'
 import { disablePruning } from '../../shared/without-pruning.js'
 import {
   acquireOrThrow,
-  captureError,
   HOUR_MS,
+  makeAcquireRequest,
   makeGrant,
   PostgresFixture,
   uniqueName,
   waitForIdlePool,
 } from '../harness.js'
 
-// The real function would count the warnings of later tests as repeats.
-vi.mock('../../../../src/core/warnings.js', async (original) => ({ ...(await original<object>()), warn: vi.fn() }))
-const warningCodes = (): string[] => [...new Set(vi.mocked(warn).mock.calls.map(([, { code }]) => code))]
-
 const fixture = PostgresFixture.forSuite()
+let bouncer: PgBouncer
 beforeAll(async () => {
+  bouncer = await PgBouncer.start(fixture.server)
   await fixture.createStore().install()
   await createRecords(fixture.createPool()).install()
   await fixture.server.sql('create table orders (name text primary key)')
+  await postgresFence().install(fixture.createPool())
+  return () => bouncer.stop()
 })
 beforeEach(() => {
-  vi.mocked(warn).mockClear()
   disablePruning()
 })
 
@@ -35,14 +38,14 @@ const createRecords = (pool: PostgresClient) => fixture.closeAfterSuite(postgres
 
 /** The first call starts background statements, which would take other connections during the test. */
 async function createWarmStore(pool: pg.Pool, client: PostgresClient = pool) {
-  const store = fixture.createStore({}, client)
+  const store = fixture.createStore({ listen: false }, client)
   await acquireOrThrow(store, uniqueName(), 'warm-up')
   await waitForIdlePool(pool)
   return store
 }
 
-async function createWarmRecords(pool: pg.Pool) {
-  const records = createRecords(pool)
+async function createWarmRecords(pool: pg.Pool, client: PostgresClient = pool) {
+  const records = createRecords(client)
   await once(records, { key: uniqueName(), fingerprint: 'f' }, () => 'warm-up')
   await waitForIdlePool(pool)
   return records
@@ -58,145 +61,182 @@ const insertOrder = (pool: pg.Pool, name: string) => query(pool, 'insert into or
 const countOrders = async (pool: pg.Pool, prefix: string) =>
   (await query(pool, "select from orders where name like $1 || ' %'", [prefix])).rowCount
 
-const withoutOptions = (pool: pg.Pool): PostgresClient => ({
-  connect: () => pool.connect(),
-  query: (text: string, values?: unknown[]) => pool.query(text, values),
-})
+/** Wraps a pool so that its connections do not show their transaction status. */
+const hideStatus = (pool: pg.Pool, rewrite = (query: string | Query): string | Query => query): PostgresClient =>
+  Object.assign(
+    { options: pool.options },
+    {
+      query: (text: string, values?: unknown[]) => pool.query(text, values),
+      async connect() {
+        const connection = await pool.connect()
+        return {
+          query: (query: string | Query) => connection.query(rewrite(query)),
+          on: (event: string, listener: () => void) => connection.on(event as 'error', listener),
+          release: (destroy?: boolean) => connection.release(destroy),
+        }
+      },
+    },
+  )
 
-describe('after a missed rollback', () => {
-  it('an acquire that joins the open transaction warns', async () => {
-    const pool = fixture.createPool()
-    const store = await createWarmStore(pool)
-    await query(pool, 'begin')
+function openPool(options: pg.PoolConfig = {}, Pool = pg.Pool): pg.Pool {
+  const pool = new Pool({ connectionString: fixture.server.url, ...options })
+  onTestFinished(() => pool.end())
+  return pool
+}
 
-    await acquireOrThrow(store, uniqueName(), 'a')
+const openOldestPool = (options: pg.PoolConfig) => openPool(options, requireOldClient<typeof pg>('pg').Pool)
+const OPEN_TRANSACTION_ERROR = { message: expect.stringMatching(/open transaction.*give Holdfast its own pool/) }
 
-    expect(warningCodes()).toEqual(['HOLDFAST_OPEN_TRANSACTION'])
-  })
-
-  it('a once that joins the open transaction warns', async () => {
-    const pool = fixture.createPool()
-    const records = await createWarmRecords(pool)
-    await query(pool, 'begin')
-
-    await once(records, { key: uniqueName(), fingerprint: 'f' }, () => 'done')
-
-    expect(warningCodes()).toEqual(['HOLDFAST_OPEN_TRANSACTION'])
-  })
-
-  it('a failed transaction makes one renewal fail with a warning, and the next one works', async () => {
-    const pool = fixture.createPool()
-    const store = await createWarmStore(pool)
-    const key = uniqueName()
-    await acquireOrThrow(store, key, 'a')
-    await query(pool, 'begin; select 1 / 0').catch(() => {})
-    const renew = () => store.renew([{ ...makeGrant(key, 'a'), ttlMs: HOUR_MS }])
-
-    expect(await captureError(renew())).toMatchObject({ outcome: 'none', cause: { code: '25P02' } })
-    expect(warningCodes()).toEqual(['HOLDFAST_OPEN_TRANSACTION'])
-
-    expect(await renew()).toMatchObject([{ is: 'renewed' }])
-  })
-})
-
-describe('a transaction that is open on purpose', () => {
-  it.each([
-    ['commit', 2],
-    ['rollback', 0],
-  ])('a script that acquires between begin and %s keeps its transaction whole', async (end, expectedCount) => {
-    const [pool, observer] = [fixture.createPool(), fixture.createPool()]
-    const store = await createWarmStore(pool)
-    const records = await createWarmRecords(pool)
-    const name = uniqueName('script')
-
-    await pool.query('begin')
-    await insertOrder(pool, `${name} before`)
-    await acquireOrThrow(store, name, 'a')
-    await once(records, { key: name, fingerprint: 'f' }, () => 'done')
-    await insertOrder(pool, `${name} after`)
-    expect(await countOrders(observer, name)).toBe(0)
-
-    await pool.query(end)
-    expect(await countOrders(observer, name)).toBe(expectedCount)
-  })
-
-  describe.each([
-    { kind: 'a pool of one', max: 1, wrap: (pool: pg.Pool): PostgresClient => pool },
-    { kind: "a pool whose max is the string '1'", max: '1' as never, wrap: (pool: pg.Pool): PostgresClient => pool },
-    { kind: 'a wrapper without options', max: 1, wrap: withoutOptions },
-  ])('in tests on $kind', ({ max, wrap }) => {
-    it('each rollback removes the idempotency record, without a warning', async () => {
-      const pool = fixture.createPool({ max })
-      const records = createRecords(wrap(pool))
-      const options = { key: uniqueName(), fingerprint: 'f' }
-      let runCount = 0
-
-      for (let test = 0; test < 3; test++) {
-        await pool.query('begin')
-        await once(records, options, () => ++runCount)
-        await pool.query('rollback')
+describe.each<{ kind: string; open(options: pg.PoolConfig): pg.Pool; wrap?(pool: pg.Pool): PostgresClient }>([
+  { kind: 'pg', open: openPool },
+  { kind: 'the oldest pg', open: openOldestPool },
+  { kind: 'a wrapper that hides the status', open: openPool, wrap: hideStatus },
+])('with $kind', ({ open, wrap = (pool) => pool }) => {
+  describe.each(['directly', 'through PgBouncer'])('connected %s', (route) => {
+    async function setUp(max: number) {
+      const pool = open({ max, connectionString: route === 'directly' ? fixture.server.url : bouncer.url })
+      return {
+        pool,
+        store: await createWarmStore(pool, wrap(pool)),
+        records: await createWarmRecords(pool, wrap(pool)),
       }
+    }
 
-      expect(runCount).toBe(3)
-      expect(warningCodes()).toEqual([])
+    it.each([
+      ['commit', 2],
+      ['rollback', 0],
+    ])("a lease and a result outlast a script's %s, whose transaction stays whole", async (end, expectedCount) => {
+      const { pool, store, records } = await setUp(3)
+      const observer = openPool()
+      const name = uniqueName('script')
+
+      await pool.query('begin')
+      await insertOrder(pool, `${name} before`)
+      await acquireOrThrow(store, name, 'a')
+      await once(records, { key: name, fingerprint: 'f' }, () => 'done')
+      await insertOrder(pool, `${name} after`)
+      expect(await countOrders(observer, name)).toBe(0)
+      await pool.query(end)
+
+      expect(await countOrders(observer, name)).toBe(expectedCount)
+      expect(await store.inspect(name)).toMatchObject({ state: 'held' })
+      expect(await records.inspect(name)).toMatchObject({ state: 'done' })
     })
 
-    it('a release in the failed transaction leaves its savepoint usable, without a warning', async () => {
-      const pool = fixture.createPool({ max })
-      const store = await createWarmStore(pool, wrap(pool))
+    it('a renewal skips a connection whose transaction has failed', async () => {
+      const { pool, store } = await setUp(3)
+      const key = uniqueName()
+      await acquireOrThrow(store, key, 'a')
+      await query(pool, 'begin')
+      await expect(query(pool, 'select 1 / 0')).rejects.toThrow('division by zero')
+
+      expect(await store.renew([{ ...makeGrant(key, 'a'), ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+    })
+
+    it('an acquire fails permanently if the only connection has an open transaction, and leaves it open', async () => {
+      const { pool, store } = await setUp(1)
       const name = uniqueName('test')
       await query(pool, 'begin')
       await insertOrder(pool, `${name} before`)
-      await query(pool, 'savepoint attempt')
-      await acquireOrThrow(store, name, 'a')
-      await expect(insertOrder(pool, `${name} before`)).rejects.toThrow('duplicate key')
 
-      await expect(store.release(makeGrant(name, 'a'))).rejects.toMatchObject({ cause: { code: '25P02' } })
-      await query(pool, 'rollback to savepoint attempt')
-      await insertOrder(pool, `${name} after`)
-      expect(await countOrders(pool, name)).toBe(2)
+      await expect(store.acquire(makeAcquireRequest(name, 'a'))).rejects.toMatchObject({
+        ...OPEN_TRANSACTION_ERROR,
+        outcome: 'none',
+        permanent: true,
+      })
 
+      expect(await countOrders(pool, name)).toBe(1)
       await query(pool, 'rollback')
-      expect(await countOrders(pool, name)).toBe(0)
-      expect(warningCodes()).toEqual([])
+      await acquireOrThrow(store, name, 'a')
+    })
+
+    it('an acquire uses a connection that was released without waiting for its commit', async () => {
+      const { pool, store } = await setUp(1)
+      const connection = await pool.connect()
+      await connection.query('begin')
+
+      const commit = connection.query('select pg_sleep(0.05); commit')
+      connection.release()
+
+      expect(await store.acquire(makeAcquireRequest(uniqueName(), 'a'))).toMatchObject({ is: 'granted' })
+      await commit
     })
   })
 })
 
-describe('a correct program on a shared pool gets no warning', () => {
-  it('if it takes a lock and calls onceInTransaction inside a fenced transaction', async () => {
-    const pool = fixture.createPool()
-    const [store, records] = [await createWarmStore(pool), createRecords(pool)]
-    const key = uniqueName()
+it.each([
+  ['pg', openPool],
+  ['the oldest pg', openOldestPool],
+])('with %s, an acquire and a release on an idle connection take one round trip each', async (_, open) => {
+  const pool = open({ max: 1 })
+  const store = await createWarmStore(pool)
+  const connection = await pool.connect()
+  const querySpy = vi.spyOn(connection, 'query')
+  connection.release()
+  const key = uniqueName()
 
-    await postgresFence().transaction(pool, makeGrant(key, 'a'), async (tx) => {
-      await acquireOrThrow(store, key, 'a')
-      await onceInTransaction(tx, records, { key, fingerprint: 'f' }, () => 'done')
-    })
-    await store.release(makeGrant(key, 'a'))
+  await acquireOrThrow(store, key, 'a')
+  await store.release(makeGrant(key, 'a'))
 
-    expect(warningCodes()).toEqual([])
-  })
+  expect(querySpy).toHaveBeenCalledTimes(2)
+})
 
-  it('if it releases a connection without waiting for its rollback', async () => {
-    const pool = fixture.createPool()
-    const store = await createWarmStore(pool)
-    const connection = await pool.connect()
-    await connection.query('begin')
+it('an acquire behind a begin that was not awaited fails, and is rolled back', async () => {
+  const pool = openPool({ max: 1 })
+  const store = await createWarmStore(pool)
+  const key = uniqueName()
+  const blocker = await fixture.connect()
+  await blocker.query('begin; lock table orders')
+  const connection = await pool.connect()
+  const querySpy = vi.spyOn(connection, 'query')
+  const begin = connection.query('begin; select from orders')
+  connection.release()
 
-    const rollback = connection.query('rollback')
-    connection.release()
-    await Promise.all([acquireOrThrow(store, uniqueName(), 'a'), rollback])
+  const outcome = store.acquire(makeAcquireRequest(key, 'a')).catch((error: unknown) => error)
+  await waitUntil('the acquire is queued', () => querySpy.mock.calls.length === 2)
+  await Promise.all([blocker.query('commit'), begin])
 
-    expect(warningCodes()).toEqual([])
-  })
+  expect(await outcome).toMatchObject({ ...OPEN_TRANSACTION_ERROR, outcome: 'unknown' })
+  expect(await store.inspect(key)).toBeNull()
+})
 
-  it('if its default isolation level makes the store open transactions of its own', async () => {
-    const pool = fixture.createPool({ options: '-c default_transaction_isolation=serializable' })
-    const store = await createWarmStore(pool)
+it('a timeout names the open transaction if the only other connection stays busy', async () => {
+  const pool = openPool({ max: 2 })
+  const clock = new VirtualClock()
+  const store = fixture.createStore({ clock, listen: false }, pool)
+  const busyConnection = await pool.connect()
+  await query(pool, 'begin')
 
-    await acquireOrThrow(store, uniqueName(), 'a')
+  const outcome = store.timeMs?.('key', { timeoutMs: 1_000 }).catch((error: unknown) => error)
+  await waitUntil('the wait for another connection', () => pool.waitingCount === 1 && pool.idleCount === 0)
+  await clock.advance(1_000)
+  busyConnection.release()
 
-    expect(warningCodes()).toEqual([])
-  })
+  expect(await outcome).toMatchObject({ ...OPEN_TRANSACTION_ERROR, outcome: 'none', permanent: false })
+})
+
+it('a wrapper that hides the status and always uses the extended protocol is not refused', async () => {
+  const useExtendedProtocol = (query: string | Query) =>
+    typeof query === 'string' ? { text: query, values: [], queryMode: 'extended' } : query
+  const store = fixture.createStore({ migrate: false }, hideStatus(openPool({ max: 1 }), useExtendedProtocol))
+
+  expect(await store.acquire(makeAcquireRequest(uniqueName(), 'a'))).toMatchObject({ is: 'granted' })
+})
+
+it('admit and onceInTransaction work in tests that roll back the only connection', async () => {
+  const pool = openPool({ max: 1 })
+  const records = createRecords(pool)
+  const key = uniqueName()
+  let runCount = 0
+
+  for (const token of [3, 2, 1]) {
+    await pool.query('begin')
+    const tx = await pool.connect()
+    await postgresFence().admit(tx, makeGrant(key, 'a', token))
+    await onceInTransaction(tx, records, { key, fingerprint: 'f' }, () => ++runCount)
+    tx.release()
+    await pool.query('rollback')
+  }
+
+  expect(runCount).toBe(3)
 })
