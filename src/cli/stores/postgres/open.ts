@@ -1,4 +1,5 @@
 // Opens the store for a `postgres:` or `postgresql:` URL.
+import { checkSearchPath } from '../../../stores/postgres/driver/search-path.js'
 import { postgresStore } from '../../../stores/postgres/index.js'
 import { type StoreOpener, withCleanupOnClose } from '../scheme.js'
 import { awaitFirstConnection, CONNECT_TIMEOUT_MS, type ErrorAdvice, timeoutAdvice } from '../unreachable.js'
@@ -9,7 +10,7 @@ import { diagnosePostgres, measurePostgresClock } from './doctor.js'
 import { parsePostgresUrl } from './url.js'
 
 export const open: StoreOpener = async (url) => {
-  const { target, options, shown } = parsePostgresUrl(url)
+  const { target, options, shown, searchPath } = parsePostgresUrl(url)
   const names = omitUndefined({ schema: options.schema, table: options.table })
   const pool = await openPostgres(target)
   const store = withCleanupOnClose(postgresStore(pool.client, options), pool.end)
@@ -20,12 +21,20 @@ export const open: StoreOpener = async (url) => {
     ...ADVICE,
     timeoutAdvice(target.connectMs ?? CONNECT_TIMEOUT_MS),
   ]
+  const connect = async () => awaitFirstConnection(shown, pool.ready(), advice)
+
   return {
     store,
     shown,
-    ready: async () => awaitFirstConnection(shown, pool.ready(), advice),
+    async ready() {
+      // The store checks the server's `search_path` itself, but the CLI does not pass the URL's on to the server.
+      if (options.schema === undefined) checkSearchPath(searchPath)
+      await connect()
+    },
     registers: ({ name }) => postgresRegisters(pool, name),
-    doctor: () => diagnosePostgres(pool, store, names),
+    // `doctor` reports the URL's `search_path` as a finding, so it connects without `ready`.
+    doctorWhenDown: true,
+    doctor: () => connect().then(() => diagnosePostgres(pool, store, names, searchPath)),
     clock: () => measurePostgresClock(pool),
   }
 }
