@@ -13,11 +13,15 @@ import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js
 import { buildNames } from '../../../../src/stores/postgres/driver/names.js'
 import {
   type PostgresClient,
+  type PostgresJs,
   postgresChanges,
+  postgresFence,
   postgresJournal,
   postgresRecords,
 } from '../../../../src/stores/postgres/index.js'
 import { leaseTableNames } from '../../../../src/stores/postgres/leases/schema.js'
+import { createWorkspace } from '../../../cli/harness.js'
+import { runCliInProcess } from '../../../cli/in-process.js'
 import { captureWarnings } from '../../../core/capture-warnings.js'
 import { PgBouncer } from '../../../servers/postgres.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -81,11 +85,19 @@ const startChanges: StartFeature = async (client, schema) => {
 const installLeases: StartFeature = (client, schema) =>
   fixture.createStore({ schema, clock: createLenientClock() }, client).install()
 
+const installFence: StartFeature = (client, schema) => postgresFence({ schema }).install(client)
+
 /** The pool has one connection, so that a feature's own statements cannot lock a table while it is being hidden. */
 function createPoolAs(role = 'postgres'): pg.Pool {
   const pool = createPgPool(fixture.server.url, { max: 1, options: `-c role=${role}` })
   onTestFinished(() => (pool.ending ? undefined : pool.end()))
   return pool
+}
+
+function openPostgresJs(): PostgresClient {
+  const { client, close } = getClientKind('postgres.js').open(fixture.server.url, 1)
+  onTestFinished(async () => void (await close()))
+  return client
 }
 
 /** Runs `start`, waits for the migration that it leaves in the background, and returns the number of its requests. */
@@ -155,10 +167,9 @@ const LEASE_STARTS = Object.entries({ 'a first acquire': startLeases, 'install()
 describe.each(['pg', 'postgres.js'] as const)('%s', (clientName) => {
   describe.each(['directly', 'through PgBouncer'])('connected %s', (route) => {
     function connect(): PostgresClient {
-      const { client, close } = getClientKind(clientName).open(
-        route === 'directly' ? fixture.server.url : bouncer.url,
-        1,
-      )
+      // Older releases of PgBouncer can drop the response to a pipelined query, so the manual advises `max_pipeline`.
+      const url = route === 'directly' ? fixture.server.url : `${bouncer.url}?max_pipeline=1`
+      const { client, close } = getClientKind(clientName).open(url, 1)
       onTestFinished(async () => void (await close()))
       return client
     }
@@ -193,30 +204,6 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (clientName) => {
       expect(warnedTables()).toEqual(remainingTables)
     })
 
-    it.each([
-      { role: 'postgres', openCount: 0 },
-      { role: 'app', openCount: LEASE_TABLE_COUNT },
-    ])(
-      "a start as $role inside the application's transaction keeps that transaction's writes",
-      async ({ role, openCount }) => {
-        const schema = await createExposedSchema(startLeases)
-        const client = connect()
-        const ordersTable = uniqueName('orders')
-        const application = createClientExecutor(client)
-        await admin.query(`create table ${ordersTable} (id int)`)
-
-        // The client has one connection, so Holdfast's statements run inside this transaction.
-        await application.query('begin')
-        await application.query(`insert into ${ordersTable} values (1)`)
-        await application.query(`set local role ${role}`)
-        await startAndMigrate(startLeases, client, schema)
-        await application.query('commit')
-
-        expect((await admin.query(`select id from ${ordersTable}`)).rows).toEqual([{ id: 1 }])
-        expect(await listOpenTables(schema)).toHaveLength(openCount)
-      },
-    )
-
     it("a start stops waiting for the installation's lock, warns, and frees its connection", async () => {
       const schema = await createExposedSchema(startLeases)
       const warnedTables = watchWarnings(schema)
@@ -232,8 +219,35 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (clientName) => {
   })
 })
 
-describe.each(ALL_FEATURES)('the %s', (_, start) => {
-  it('a start warns about exposed tables that another role owns', async () => {
+// With pg, Holdfast does not use a connection that has an open transaction.
+it.each([
+  { role: 'postgres', openCount: 0 },
+  { role: 'app', openCount: LEASE_TABLE_COUNT },
+])(
+  "with postgres.js, a start as $role inside the application's transaction keeps that transaction's writes",
+  async ({ role, openCount }) => {
+    const schema = await createExposedSchema(startLeases)
+    const client = openPostgresJs()
+    const ordersTable = uniqueName('orders')
+    const application = createClientExecutor(client)
+    await admin.query(`create table ${ordersTable} (id int)`)
+
+    // The client has one connection, so Holdfast's statements run inside this transaction.
+    await application.query('begin')
+    await application.query(`insert into ${ordersTable} values (1)`)
+    await application.query(`set local role ${role}`)
+    await startAndMigrate(startLeases, client, schema)
+    await application.query('commit')
+
+    expect((await admin.query(`select id from ${ordersTable}`)).rows).toEqual([{ id: 1 }])
+    expect(await listOpenTables(schema)).toHaveLength(openCount)
+  },
+)
+
+// The records refuse to start instead: see idempotency/exposure.test.ts.
+it.each(ALL_FEATURES.filter(([name]) => name !== 'records'))(
+  'starting the %s warns about exposed tables that another role owns',
+  async (_, start) => {
     const schema = await createExposedSchema(start)
     const warnedTables = watchWarnings(schema)
     const exposedTables = await listOpenTables(schema)
@@ -241,9 +255,12 @@ describe.each(ALL_FEATURES)('the %s', (_, start) => {
     await startAndMigrate(start, createPoolAs('app'), schema)
 
     expect(warnedTables()).toEqual(exposedTables)
-  })
+  },
+)
 
-  it('a start neither retries nor warns if the API has no privilege on the tables that another role owns', async () => {
+it.each(ALL_FEATURES)(
+  'starting the %s neither retries nor warns if the API has no privilege on the tables that another role owns',
+  async (_, start) => {
     const schema = await createExposedSchema(start)
     const warnedTables = watchWarnings(schema)
     await admin.query(`revoke all on all tables in schema ${schema} from anon`)
@@ -252,27 +269,54 @@ describe.each(ALL_FEATURES)('the %s', (_, start) => {
 
     expect(requestCount).toBe(1)
     expect(warnedTables()).toEqual([])
-  })
-})
-
-// A marker is an empty function that proves that a table once existed. The same request adds it and hides the table.
-it.each(Object.entries({ records: startRecords, journal: startJournal }))(
-  'starting the %s adds a missing marker even if the table cannot be hidden',
-  async (_, start) => {
-    const schema = await createExposedSchema(start)
-    const warnedTables = watchWarnings(schema)
-    const exposedTables = await listOpenTables(schema)
-    const markersSql = `select oid::regproc::text as name from pg_proc where pronamespace = '${schema}'::regnamespace`
-    const { rows: markers } = await admin.query(markersSql)
-    await admin.query(`drop function ${markers[0].name}`)
-    await lockLikeBackup(exposedTables)
-
-    await startAndMigrate(start, createPoolAs(), schema)
-
-    expect((await admin.query(markersSql)).rows).toEqual(markers)
-    expect(warnedTables()).toEqual(exposedTables)
   },
 )
+
+// A marker is an empty function that proves that a table once existed. The same request adds it and hides the table.
+it('starting the journal adds a missing marker even if the table cannot be hidden', async () => {
+  const schema = await createExposedSchema(startJournal)
+  const warnedTables = watchWarnings(schema)
+  const exposedTables = await listOpenTables(schema)
+  const markersSql = `select oid::regproc::text as name from pg_proc where pronamespace = '${schema}'::regnamespace`
+  const { rows: markers } = await admin.query(markersSql)
+  await admin.query(`drop function ${markers[0].name}`)
+  await lockLikeBackup(exposedTables)
+
+  await startAndMigrate(startJournal, createPoolAs(), schema)
+
+  expect((await admin.query(markersSql)).rows).toEqual(markers)
+  expect(warnedTables()).toEqual(exposedTables)
+})
+
+describe.each([
+  { name: 'leases', flags: [], start: installLeases },
+  { name: 'records', flags: ['--records'], start: startRecords },
+  { name: 'fence', flags: ['--fence'], start: installFence },
+])('the printed SQL of the $name', ({ flags, start }) => {
+  it.each([[[]], [['--migration']]])(
+    'with %j, fails while a table is busy, and hides it at the next run',
+    async (format) => {
+      const schema = await createExposedSchema(start)
+      const { stdout } = await runCliInProcess(
+        createWorkspace(),
+        'schema',
+        'postgres',
+        '--schema',
+        schema,
+        ...flags,
+        ...format,
+      )
+      const backup = await fixture.connect()
+      await backup.query(`begin; lock ${(await listOpenTables(schema))[0]} in access share mode`)
+
+      await expect(fixture.server.sql(stdout)).rejects.toThrow(/could not hide its tables.*run this again/)
+
+      await backup.query('commit')
+      await fixture.server.sql(stdout)
+      expect(await listOpenTables(schema)).toEqual([])
+    },
+  )
+})
 
 it.each(LEASE_STARTS)('%s skips a table that another role owns, and hides the later ones', async (_, start) => {
   const schema = await createExposedSchema(start)
@@ -300,14 +344,14 @@ it('the warning about exposed tables leaves out a table on which the API has no 
 it("a second hiding attempt that times out in the application's transaction does not abort it", async () => {
   const schema = await createExposedSchema(startLeases)
   const warnedTables = watchWarnings(schema)
-  const pool = createPoolAs()
+  const sql = openPostgresJs() as PostgresJs
   await lockInstallation(schema)
 
   // The BEGIN queues behind the first attempt, so the second attempt runs inside the transaction.
-  await startAndMigrate(() => startLeases(pool, schema).then(() => pool.query('begin')), pool, schema)
+  await startAndMigrate(() => startLeases(sql, schema).then(() => sql.unsafe('begin')), sql, schema)
 
   // An aborted transaction would respond with ROLLBACK.
-  expect((await pool.query('commit')).command).toBe('COMMIT')
+  expect(Reflect.get(await sql.unsafe('commit'), 'command')).toBe('COMMIT')
   expect(warnedTables()).toEqual(leaseTables(schema).sort())
 })
 
@@ -344,24 +388,24 @@ const openAndUseRecords: OpenAndUse = async (client, schema, clock) => {
 }
 
 // The application usually ends its pool next, which would interrupt the requests that hide the tables.
+it('closing a store waits for the last attempt to hide the tables', async () => {
+  const schema = await createExposedSchema(startLeases)
+  const warnedTables = watchWarnings(schema)
+  const exposedTables = await listOpenTables(schema)
+  await lockLikeBackup(exposedTables)
+
+  const store = await openAndUseLeases(createPoolAs(), schema, createLenientClock())
+  await store.close()
+
+  // The warning follows the last attempt, and Node emits warnings asynchronously.
+  await new Promise(setImmediate)
+  expect(warnedTables()).toEqual(exposedTables)
+})
+
 describe.each([
   { name: 'leases', start: startLeases, openAndUse: openAndUseLeases },
   { name: 'records', start: startRecords, openAndUse: openAndUseRecords },
 ])('closing the $name', ({ start, openAndUse }) => {
-  it('close() waits for the last attempt to hide the tables', async () => {
-    const schema = await createExposedSchema(start)
-    const warnedTables = watchWarnings(schema)
-    const exposedTables = await listOpenTables(schema)
-    await lockLikeBackup(exposedTables)
-
-    const store = await openAndUse(createPoolAs(), schema, createLenientClock())
-    await store.close()
-
-    // The warning follows the last attempt, and Node emits warnings asynchronously.
-    await new Promise(setImmediate)
-    expect(warnedTables()).toEqual(exposedTables)
-  })
-
   it('close() resolves even if the request that hides the tables never finishes', async () => {
     const schema = await createExposedSchema(start)
     const scriptSpy = vi.spyOn(PostgresDriver.prototype, 'script').mockClear()

@@ -137,27 +137,25 @@ describe.each([
 
     await expect(transaction).rejects.toMatchObject({ code: DIVISION_BY_ZERO })
   })
+})
 
-  // The journal refuses version 3.
-  it.runIf(version === 4)('behind Sentry, write-behind sets no property on the client', async () => {
-    const name = uniqueName()
-    const writtenProperties = new Set<string | symbol>()
-    const sql = withSentry(
-      new Proxy(openClient(driver), {
-        defineProperty: (target, key, value) =>
-          writtenProperties.add(key) && Reflect.defineProperty(target, key, value),
-      }),
-    )
-    writtenProperties.clear() // ignores the properties that Sentry has set
+it('behind Sentry, write-behind sets no property on the client', async () => {
+  const name = uniqueName()
+  const writtenProperties = new Set<string | symbol>()
+  const sql = withSentry(
+    new Proxy(openClient(postgres4 as never), {
+      defineProperty: (target, key, value) => writtenProperties.add(key) && Reflect.defineProperty(target, key, value),
+    }),
+  )
+  writtenProperties.clear() // ignores the properties that Sentry has set
 
-    const cache = createCache()
-    onTestFinished(() => cache.close())
-    const writeBehind = postgresJournal(sql, { everyMs: 10, save: async (tx) => void (await insert(tx, name)) })
-    await cache.namespace(name, { writeBehind }).set('a', 1)
-    await waitUntil('the save', async () => (await countRows(name)) === 1)
+  const cache = createCache()
+  onTestFinished(() => cache.close())
+  const writeBehind = postgresJournal(sql, { everyMs: 10, save: async (tx) => void (await insert(tx, name)) })
+  await cache.namespace(name, { writeBehind }).set('a', 1)
+  await waitUntil('the save', async () => (await countRows(name)) === 1)
 
-    expect([...writtenProperties]).toEqual([])
-  })
+  expect([...writtenProperties]).toEqual([])
 })
 
 it('fenced transactions add no own property `unsafe` to a client that inherits it', async () => {

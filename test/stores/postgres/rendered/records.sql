@@ -43,4 +43,12 @@ begin
   perform set_config(''lock_timeout'', before, true);
 exception when lock_not_available then null;
 end';
+do 'begin
+  if exists (select from pg_class where oid = any(array[to_regclass(''"public"."holdfast_record"'')])
+    and not relrowsecurity and exists (select from pg_roles where rolname in (''anon'', ''anonymous'', ''authenticated'')) and exists (select from pg_roles
+    where rolname in (''anon'', ''anonymous'', ''authenticated'') and has_table_privilege(pg_roles.oid, pg_class.oid, ''select, insert, update, delete'')
+      and has_schema_privilege(pg_roles.oid, relnamespace, ''usage''))) then
+    raise ''Holdfast could not hide its tables from the HTTP API, because they are in use or belong to another role: run this again as their owner'';
+  end if;
+end';
 commit;
