@@ -7,6 +7,7 @@ import { describe, expect, it } from 'vitest'
 import { importClient } from '../../src/cli/clients.js'
 import { freePort } from '../servers/ports.js'
 import { waitUntil } from '../servers/waiting.js'
+import { findClientFolder } from './client-folder.js'
 import { createWorkspace, preload, type Workspace } from './harness.js'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
@@ -16,7 +17,7 @@ function writeFileWithParents(path: string, text: string): void {
   writeFileSync(path, text)
 }
 
-/** Installs a package whose only export, `from`, names the folder that it is installed in. */
+/** Installs a package whose export `from` names its folder. Its default export is a function, as in postgres.js. */
 function installFakePackage(
   workspace: Workspace,
   folder: string,
@@ -28,7 +29,9 @@ function installFakePackage(
     workspace.file(`${folder}/node_modules/${name}/package.json`),
     JSON.stringify({ name, ...manifest }),
   )
-  const text = file.endsWith('.cjs') ? `exports.from = '${folder}'` : `export const from = '${folder}'`
+  const text = file.endsWith('.cjs')
+    ? `exports = module.exports = () => {}; exports.from = '${folder}'`
+    : `export default () => {}; export const from = '${folder}'`
   writeFileWithParents(workspace.file(`${folder}/node_modules/${name}/${file}`), text)
 }
 
@@ -106,7 +109,7 @@ describe('importClient', () => {
     await expect(findClient(createWorkspace(), 'pg', 'postgres')).rejects.toMatchObject({
       exitCode: 69,
       message:
-        'a postgres: URL needs the package pg or postgres, which is not installed: run npm install pg (with --global if holdfast is installed globally)',
+        'a postgres: URL needs the package pg or postgres@4, which is not installed: run npm install pg (with --global if holdfast is installed globally)',
     })
   })
 })
@@ -141,10 +144,24 @@ describe('the installed CLI', () => {
     const main = 'node_modules/holdfast/dist/cli/main.js'
 
     expect(await probeForClient(workspace, main)).toMatch(
-      /^holdfast: a postgres: URL needs the package pg or postgres, which is not installed: run npm install pg .*\n$/,
+      /^holdfast: a postgres: URL needs the package pg or postgres@4, which is not installed: run npm install pg .*\n$/,
     )
 
+    link(workspace, 'node_modules/postgres', findClientFolder('postgres'))
+    expect(await probeForClient(workspace, main)).toBe('found')
+  })
+
+  it('postgres.js 3 counts as not installed, and the advised pg is used beside it', async () => {
+    const workspace = createWorkspace()
+    installHoldfast(workspace.file('node_modules'))
+    const main = 'node_modules/holdfast/dist/cli/main.js'
     link(workspace, 'node_modules/postgres', join(ROOT, 'node_modules/postgres'))
+
+    expect(await probeForClient(workspace, main)).toMatch(
+      /pg or postgres@4, which is not installed: run npm install pg /,
+    )
+
+    link(workspace, 'node_modules/pg', findClientFolder('pg'))
     expect(await probeForClient(workspace, main)).toBe('found')
   })
 

@@ -7,6 +7,8 @@ import { Kysely, MysqlDialect, PostgresDialect } from 'kysely'
 import { createPool as createCallbackPool } from 'mysql2'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
+import type { Sql } from 'postgres'
+import postgres4 from 'postgres4'
 import { type Options, Sequelize } from 'sequelize'
 import { DataSource } from 'typeorm'
 import { mysqlStore } from '../../../dist/stores/mysql/index.js'
@@ -23,8 +25,9 @@ export const advice: AdvisedSetups = {
       const db = drizzlePg(url)
       return { orm: db, store: postgresStore(db.$client), close: () => db.$client.end() }
     },
-    'Drizzle on postgres.js'(url) {
-      const db = drizzlePostgresJs(url)
+    'Drizzle on postgres.js 4'(url) {
+      // Drizzle's types name the package `postgres`, which is version 3 here.
+      const db = drizzlePostgresJs(postgres4(url) as unknown as Sql)
       return { orm: db, store: postgresStore(db.$client), close: () => db.$client.end() }
     },
     Kysely(connectionString) {

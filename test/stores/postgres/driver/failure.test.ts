@@ -23,9 +23,11 @@ it.each(['EPIPE', 'EPERM'])(
     }
     await acquireOrThrow(fixture.createStore(), `first ${code}`, 'a') // creates the tables
     const pool = fixture.createPool({ Client: ResponseLosingClient as never })
+    // With a `schema`, the acquire is the store's first statement.
+    const store = fixture.createStore({ schema: 'public' }, pool)
 
     isSocketBroken = true
-    const error = await captureError(fixture.createStore({}, pool).acquire(makeAcquireRequest(code, 'a')))
+    const error = await captureError(store.acquire(makeAcquireRequest(code, 'a')))
 
     expect(error).toMatchObject({ outcome: 'unknown' })
     expect(pool.totalCount).toBe(0)

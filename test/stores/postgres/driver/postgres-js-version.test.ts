@@ -14,7 +14,7 @@ import {
 import { createWorkspace } from '../../../cli/harness.js'
 import { ROOT } from '../../../runner/projects.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { createAppWithPackages, requireOldClient, runCli } from '../../older-clients.js'
+import { requireOldClient } from '../../older-clients.js'
 import { makeGrant, PostgresFixture } from '../harness.js'
 
 const fixture = PostgresFixture.forSuite({ clock: true })
@@ -52,24 +52,16 @@ it("a fence on a read-only server does not end the application's sessions of pos
   expect(await sql`select pg_backend_pid()`).toEqual(sessionBefore)
 })
 
-describe('the CLI in a project with postgres.js 3', () => {
-  it('exits with 69 and advises pg if it finds no other driver', async () => {
-    const result = await runCli(createAppWithPackages({ postgres: 'postgres' }), 'ls', '--store', fixture.server.url)
+it('in a project with postgres.js 3, the CLI uses the pg that is installed beside it', async () => {
+  const workspace = createWorkspace()
+  mkdirSync(workspace.file('node_modules'))
+  symlinkSync(join(ROOT, 'node_modules/postgres'), workspace.file('node_modules/postgres'))
+  const holder = workspace.start('run', 'key', '--store', fixture.server.url, '--', 'sleep', '600')
+  onTestFinished(() => void holder.kill('SIGTERM'))
 
-    expect(result).toEqual({ code: 69, output: expect.stringMatching(/pg or postgres@4.*npm install pg/) })
-  })
+  const store = fixture.createStore()
+  await waitUntil('the holder', () => store.inspect('key'))
 
-  it('uses the pg that is installed beside the CLI', async () => {
-    const workspace = createWorkspace()
-    mkdirSync(workspace.file('node_modules'))
-    symlinkSync(join(ROOT, 'node_modules/postgres'), workspace.file('node_modules/postgres'))
-    const holder = workspace.start('run', 'key', '--store', fixture.server.url, '--', 'sleep', '600')
-    onTestFinished(() => void holder.kill('SIGTERM'))
-
-    const store = fixture.createStore()
-    await waitUntil('the holder', () => store.inspect('key'))
-
-    // postgres.js gives its sessions this name.
-    expect(await fixture.server.sql("select from pg_stat_activity where application_name = 'postgres.js'")).toEqual([])
-  })
+  // postgres.js gives its sessions this name.
+  expect(await fixture.server.sql("select from pg_stat_activity where application_name = 'postgres.js'")).toEqual([])
 })

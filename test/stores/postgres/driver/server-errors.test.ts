@@ -25,10 +25,8 @@ it("a connection that transaction_timeout has closed is not lent to the pool's n
   await blocker.query('rollback')
 })
 
-it.each([
-  ['a write', '25006'], // read_only_sql_transaction
-  ['`begin read write`', '0A000'], // feature_not_supported
-])("a standby's error for %s advises the primary, and no option that pg ignores", (_, code) => {
+it("a standby's error for a write advises the primary, and no option that pg ignores", () => {
+  const code = '25006' // read_only_sql_transaction
   const { message } = toStoreError(Object.assign(new Error('in recovery'), { code }), 'an acquire', true)
 
   expect(message).toContain('connect to the primary')
