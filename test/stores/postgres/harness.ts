@@ -55,6 +55,13 @@ export class PostgresFixture {
     return pool
   }
 
+  /** A pool of one connection that hides its open transaction, so that Holdfast's statements run inside that. */
+  createPoolForTransaction(): pg.Pool {
+    return this.createPool({ max: 1 }).on('connect', (client) =>
+      Object.assign(client, { getTransactionStatus: () => 'I' }),
+    )
+  }
+
   /** Opens a single connection, which stays open until the suite ends. */
   async connect(): Promise<pg.PoolClient> {
     const session = await this.createPool({ max: 1 }).connect()

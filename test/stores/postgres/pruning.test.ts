@@ -87,7 +87,7 @@ it.each(Object.entries(FEATURES))(
 it('a pruning pass over a large records table deletes a bounded number of rows, and reads only a sample', async () => {
   const table = uniqueName('big')
   await createRecordsTable(table, 50_000)
-  const pool = fixture.createPool({ max: 1 })
+  const pool = fixture.createPoolForTransaction()
 
   // The pass runs in a transaction on the pool's only connection, because an open transaction has exact statistics.
   await pool.query('begin')
@@ -116,7 +116,7 @@ it.each([0, 1, 30])(
   'statements that were planned for a records table of %i rows do not scan it after it has grown',
   async (initialRows) => {
     const table = uniqueName('grown')
-    const pool = fixture.createPool({ max: 1 })
+    const pool = fixture.createPoolForTransaction()
     const records = fixture.closeAfterSuite(postgresRecords(pool, { table }))
     const insertLiveRecords = (count: number) =>
       pool.query(`insert into ${table} select md5(random()::text), 2, 'same', 'c', 'h', n, 1, false, 0, 2 ^ 52, '1'

@@ -40,7 +40,7 @@ const prefixCases = ['job/', 'j%_\\', 'jöb😀'].flatMap((prefix) => [
 
 it.each(prefixCases)('a listing reads only the keys with its prefix: %j', async ({ prefix, hasRowSecurity }) => {
   const table = uniqueName('listed')
-  const pool = fixture.createPool({ max: 1 })
+  const pool = fixture.createPoolForTransaction()
   await fixture.createStore({ table }).install()
   // 6,000 keys sort before and after the prefix, and one held key has it.
   await pool.query(
