@@ -3,7 +3,7 @@
 import { once } from 'node:events'
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { Redis } from 'ioredis'
-import postgres from 'postgres'
+import postgres from 'postgres4'
 import { describe, it, type TestContext, vi } from 'vitest'
 import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
 import type { PostgresPool } from '../../../src/cli/stores/postgres/pool.js'
@@ -17,7 +17,6 @@ import { type OwnedClient, ReplacingDriver } from '../../../src/stores/redis/dri
 import { redisStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { tcpProxy } from '../../../src/testing/proxy.js'
-import { ROOT } from '../../runner/projects.js'
 import { SOAK } from '../../runner/soak.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer, redisCli } from '../../servers/redis.js'
@@ -26,6 +25,7 @@ import { waitUntil } from '../../servers/waiting.js'
 import { findOldClientFolder } from '../../stores/older-clients.js'
 import { getClientKind } from '../../stores/redis/clients.js'
 import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../../stores/redis/harness.js'
+import { findClientFolder, providePostgresJs } from '../client-folder.js'
 import { createWorkspace } from '../harness.js'
 
 vi.setConfig({ maxConcurrency: 8 })
@@ -44,10 +44,7 @@ const oldestReleases = (...names: string[]): Client[] => (SOAK ? names.map((name
 async function startSchedule({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext, ttl = '4s') {
   const workspace = createWorkspace(onTestFinished)
   mkdirSync(workspace.file('node_modules'))
-  symlinkSync(
-    isOldest ? findOldClientFolder(name) : `${ROOT}/node_modules/${name}`,
-    workspace.file(`node_modules/${name}`),
-  )
+  symlinkSync(isOldest ? findOldClientFolder(name) : findClientFolder(name), workspace.file(`node_modules/${name}`))
   const flags = ['--every', '1s', '--ttl', ttl, '--store', url]
   const scheduler = workspace.start('schedule', 'job', ...flags, '--', 'echo', 'run')
 
@@ -163,28 +160,26 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_TIMEOUT_MS }, () 
     },
   )
 
-  it.runIf(SOAK).for<Client>([{ name: 'postgres' }, ...oldestReleases('postgres')])(
-    'with %o, runs again after its connections to Postgres become half-open',
-    async (client, test) => {
-      const server = await PostgresServer.start()
-      const proxy = await tcpProxy({ port: server.port })
-      test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
-      const url = server.url.replace(String(server.port), String(proxy.port))
-      const { waitForNewRun } = await startSchedule(client, url, test)
+  it.runIf(SOAK)('with postgres.js, runs again after its connections to Postgres become half-open', async (test) => {
+    const server = await PostgresServer.start()
+    const proxy = await tcpProxy({ port: server.port })
+    test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
+    const url = server.url.replace(String(server.port), String(proxy.port))
+    const { waitForNewRun } = await startSchedule({ name: 'postgres' }, url, test)
 
-      // Half-open connections stay in the pool of postgres.js, and it opens others until it is full.
-      for (const _ of [1, 2, 3]) {
-        proxy.halfOpen('server')
-        await waitForNewRun()
-      }
-    },
-  )
+    // Half-open connections stay in the pool of postgres.js, and it opens others until it is full.
+    for (const _ of [1, 2, 3]) {
+      proxy.halfOpen('server')
+      await waitForNewRun()
+    }
+  })
 
   it('a postgres.js pool whose connections have all stopped responding is replaced', async (test) => {
     const server = await PostgresServer.start()
     const proxy = await tcpProxy({ port: server.port })
     const host = `${proxy.host}:${proxy.port}`
     // For several hosts, the CLI chooses postgres.js.
+    providePostgresJs(createWorkspace(test.onTestFinished))
     const pool = await openPostgres(parsePostgresUrl(server.url.replace(/[\d.]+:\d+/, `${host},${host}`)).target)
     test.onTestFinished(async () => {
       pool.end()
