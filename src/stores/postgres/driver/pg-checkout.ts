@@ -4,7 +4,7 @@ import type { Clock } from '../../../core/clock.js'
 import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import type { RunOptions } from './adapter.js'
 import { isConnectionReusableAfter, timeoutError, toStoreError } from './failure.js'
-import { hasOpenTransaction, openTransactionError, reportsTransaction } from './leaked-transaction.js'
+import { askTransactionState, openTransactionError, reportsTransaction } from './leaked-transaction.js'
 import { checkOutConnection, type PgPool, type PooledConnection } from './pg-pool.js'
 
 export interface CheckoutSource {
@@ -68,11 +68,19 @@ export function withConnection<T>(
       else fail(openTransactionError(label, { outcome: 'none', permanent: true }))
     }
 
+    const replace = (checkedOut: PooledConnection): void => {
+      connection = undefined
+      checkedOut.release(true)
+      checkOutConnection(pool).then(onCheckedOut, fail)
+    }
+
     const askServer = async (checkedOut: PooledConnection): Promise<void> => {
-      const isOpen = await hasOpenTransaction(checkedOut)
+      const state = await askTransactionState(checkedOut)
       if (isSettled) return
-      if (isOpen) skip(checkedOut)
-      else send(checkedOut)
+      if (state === 'none') send(checkedOut)
+      // A failed transaction would block its connection for good. With one connection, a test may still need it.
+      else if (state === 'failed' && maxConnections > 1) replace(checkedOut)
+      else skip(checkedOut)
     }
 
     const onCheckedOut = (checkedOut: PooledConnection): void => {

@@ -123,14 +123,28 @@ describe.each<{ kind: string; open(options: pg.PoolConfig): pg.Pool; wrap?(pool:
       expect(await records.inspect(name)).toMatchObject({ state: 'done' })
     })
 
-    it('a renewal skips a connection whose transaction has failed', async () => {
-      const { pool, store } = await setUp(3)
+    it('a renewal closes the connections whose transactions have failed, and opens another', async () => {
+      const { pool, store } = await setUp(2)
       const key = uniqueName()
       await acquireOrThrow(store, key, 'a')
-      await query(pool, 'begin')
-      await expect(query(pool, 'select 1 / 0')).rejects.toThrow('division by zero')
+      for (const connection of [await pool.connect(), await pool.connect()]) {
+        await connection.query('begin')
+        await expect(connection.query('select 1 / 0')).rejects.toThrow('division by zero')
+        connection.release()
+      }
 
       expect(await store.renew([{ ...makeGrant(key, 'a'), ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
+      expect(await countOrders(pool, key)).toBe(0)
+    })
+
+    it("an acquire leaves the only connection's failed transaction open, because a test may return to a savepoint", async () => {
+      const { pool, store } = await setUp(1)
+      await query(pool, 'begin; savepoint test')
+      await expect(query(pool, 'select 1 / 0')).rejects.toThrow('division by zero')
+
+      await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(OPEN_TRANSACTION_ERROR)
+
+      await query(pool, 'rollback to savepoint test; rollback')
     })
 
     it('an acquire fails permanently if the only connection has an open transaction, and leaves it open', async () => {
