@@ -182,9 +182,12 @@ it.each(['system', 'database postgres', 'role all', 'role app'])(
     const error = await captureError(write(key))
     expect(error).toMatchObject(READ_ONLY_ERROR)
 
-    onTestFinished(async () => void (await blue.server.sql('begin read write; alter role app reset all; commit')))
-    // The message has the SQL between backticks, with a placeholder for the role.
-    const advisedSql = String(String(error).split('`')[1]).replace('ROLE', 'app')
+    onTestFinished(
+      async () =>
+        void (await blue.server.sql('begin read write; alter role app in database postgres reset all; commit')),
+    )
+    // The message has the SQL between backticks, with placeholders for the role and the database.
+    const advisedSql = String(String(error).split('`')[1]).replace('ROLE', 'app').replace('DATABASE', 'postgres')
     await blue.server.sql(advisedSql)
     ageConnections() // only a new session gets the role's new default
 
@@ -230,7 +233,7 @@ describe.each(['pg', 'postgres'])('the CLI with the package %s', (driver) => {
       return findings.filter(({ what }) => what === 'rights of this role' || what === SETTING)
     }
 
-    const advice = expect.stringContaining(`alter role ROLE set ${SETTING} = off`)
+    const advice = expect.stringContaining(`alter role ROLE in database DATABASE set ${SETTING} = off`)
 
     await makeReadOnly('role careful')
     expect(await runDoctorAs('careful')).toMatchObject([{ what: SETTING, level: 'problem', advice }])
