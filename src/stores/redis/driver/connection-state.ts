@@ -35,12 +35,22 @@ const DISCONNECT_EVENTS = [
   'topology-change',
 ]
 
+/** With `clusterNodeRetryStrategy`, the nodes of an ioredis Cluster reconnect without an event of the Cluster. */
+function onNodeClose(client: Emitter & { options?: object; nodes?(): Emitter[] }, listener: () => void): void {
+  if (!Object(client.options).clusterNodeRetryStrategy) return
+  const watch = (node: unknown): unknown => (node as Emitter).on?.('close', listener)
+  client.on?.('+node', watch)
+  void Promise.resolve(client.nodes?.()).then((nodes) => nodes?.forEach(watch))
+}
+
 /** The state of a plain client, which all stores and caches on that client share. */
 export const getClientState = (client: object): TrackedConnectionState =>
   memoizeOnClient(client, 'redis.cache-link', () => {
     const state: { breaks: number; error: unknown } = { breaks: 0, error: undefined }
     const emitter = client as Emitter
-    for (const event of DISCONNECT_EVENTS) emitter.on?.(event, () => state.breaks++)
+    const countDisconnect = (): void => void state.breaks++
+    for (const event of DISCONNECT_EVENTS) emitter.on?.(event, countDisconnect)
+    onNodeClose(client, countDisconnect)
 
     // If the application has no listener for 'error', the client throws or logs its errors. Adding such a listener here
     // would suppress that. A listener for `errorMonitor` sees the errors without that side effect.

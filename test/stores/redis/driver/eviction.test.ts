@@ -2,6 +2,7 @@
 import { Redis } from 'ioredis'
 import { describe, it, type TestContext } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import {
   type RedisClient,
   redisCacheStore,
@@ -10,15 +11,16 @@ import {
   redisStore,
 } from '../../../../src/stores/redis/index.js'
 import { makeBeginRequest } from '../../../idempotency/record-cases.js'
-import { type RedisServer, redisCli } from '../../../servers/redis.js'
-import { clientKinds } from '../clients.js'
-import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../harness.js'
-import { openConnection, startServer } from './recovery.js'
+import { RedisCluster, type RedisServer, redisCli } from '../../../servers/redis.js'
+import { clientKinds, getClientKind } from '../clients.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
+import { openConnection, startServer, stopAfterTest } from './recovery.js'
 
 const startEvictingServer = (test: TestContext, policy = 'volatile-lru') =>
   startServer(test, '--maxmemory', '100mb', '--maxmemory-policy', policy)
 
-const setPolicy = ({ port }: RedisServer, policy: string) => redisCli(port, 'config', 'set', 'maxmemory-policy', policy)
+const setPolicy = ({ port }: { port: number }, policy: string) =>
+  redisCli(port, 'config', 'set', 'maxmemory-policy', policy)
 
 /** `rewriteInfo` can change the server's reply to INFO. */
 function connect({ port }: RedisServer, test: TestContext, rewriteInfo = (info: string) => info): RedisClient {
@@ -58,6 +60,24 @@ describe.concurrent('on a server that evicts', () => {
     await setPolicy(server, 'noeviction')
     test.expect(await acquire('a')).toMatchObject({ is: 'granted' })
     test.expect(await begin('a')).toMatchObject({ is: 'run' })
+  })
+
+  it('in a Cluster, a safe node does not end the refusal that another node has caused', async (test) => {
+    const cluster = await stopAfterTest(RedisCluster.start(), test)
+    const store = redisStore(openConnection(() => getClientKind('ioredis 6').create.cluster(cluster), test))
+    // These two tags are on different nodes.
+    const acquire = (tag: '{a}' | '{b}') => store.acquire(makeAcquireRequest(uniqueName(tag), 'a'))
+    await acquire('{a}')
+    const { port } = await cluster.findSlotOwner(hashSlot('{b}'))
+    await redisCli(port, 'config', 'set', 'maxmemory', '100mb')
+    await setPolicy({ port }, 'volatile-lru')
+    await acquire('{b}') // A node's first grant reads its INFO.
+
+    await expectRefusal(test, acquire('{a}'))
+    await expectRefusal(test, acquire('{b}'))
+
+    await setPolicy({ port }, 'noeviction')
+    test.expect(await acquire('{a}')).toMatchObject({ is: 'granted' })
   })
 
   it('a policy that Redis itself does not have is refused too', async (test) => {

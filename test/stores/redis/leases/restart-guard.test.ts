@@ -1,5 +1,6 @@
 // After Redis has restarted without an append-only file, a store that knew the earlier server withholds grants until
 // the forgotten leases have expired. With a TTL of an hour, that wait lasts for its maximum of a minute.
+import { Cluster } from 'ioredis'
 import { describe, it, type TestContext } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { AcquireRequest, LeaseStore } from '../../../../src/protocol/contract.js'
@@ -133,7 +134,7 @@ describe.concurrent('after a restart', () => {
 
     await test.expect(leases.tryAcquire('report')).rejects.toMatchObject({
       permanent: false,
-      message: test.expect.stringMatching(/Redis has restarted .* in \d\d? s.* appendonly yes/),
+      message: test.expect.stringMatching(/Redis has restarted .* in \d\d? s.* CONFIG SET appendonly yes/),
     })
     await waitUntil('a free key', async () => (await store.inspect('report'))?.state === 'free')
   })
@@ -177,6 +178,35 @@ describe.concurrent('after a restart', () => {
     await restart(servers[1])
     test.expect(await acquireAfterOutage(quorum)).toBe('withheld')
   })
+})
+
+/** A wrapper that times calls makes every method asynchronous. */
+const makeAsync = (client: RedisClient): RedisClient =>
+  new Proxy(client, {
+    get(target, name) {
+      const member = Reflect.get(target, name)
+      return typeof member === 'function' ? async (...args: unknown[]) => member.apply(target, args) : member
+    },
+  })
+
+it.concurrent.for([
+  ['whose nodes reconnect by themselves', { clusterNodeRetryStrategy: () => 50 }, (client: RedisClient) => client],
+  ['behind an asynchronous wrapper', {}, makeAsync],
+] as const)('an ioredis Cluster %s withholds grants after a restart', async ([, options, wrap], test) => {
+  const cluster = await stopAfterTest(RedisCluster.start(), test)
+  const client = new Cluster(
+    cluster.ports.map((port) => ({ host: '127.0.0.1', port })),
+    options,
+  )
+  client.on('error', noop)
+  test.onTestFinished(() => client.disconnect())
+  const store = redisStore(wrap(client))
+  await acquireOrThrow(store, '{a}earlier', 'a')
+  const { port } = await cluster.findSlotOwner(hashSlot('{a}'))
+
+  await restart(cluster.nodes.find((node) => node.port === port) as RedisServer)
+
+  test.expect(await acquireAfterOutage(store, { key: '{a}' })).toBe('withheld')
 })
 
 it.concurrent('after a failover to a young replica, a grant does not wait', async (test) => {
