@@ -80,9 +80,9 @@ export function checkDeletedLogIsClosed(inode: string, { path, Database }: FileO
     statementOwnersByInode.delete(inode)
   } catch (error) {
     if (!isBusy(error)) throw error
-    throw new StoreError(`${describeDeletion(path)}: restart this process, and make copies in a child process`, {
-      outcome: 'none',
-    })
+    // At a normal exit, such a driver closes the old connection, which deletes the new log.
+    const advice = 'kill this process with SIGKILL and restart it, and make copies in a child process'
+    throw new StoreError(`${describeDeletion(path)}: ${advice}`, { outcome: 'none' })
   } finally {
     closeQuietly(db)
   }
