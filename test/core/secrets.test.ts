@@ -8,6 +8,12 @@ it.each([
   'url=https://x.test/?X-Amz-Signature=%',
   '401 Authorization: %',
   'sent Bearer % twice',
+  'sent bearer % twice',
+  'sent Basic % twice',
+  'sent authorization:%',
+  'apiKey:% was rejected',
+  'refused sk_live_% today',
+  'refused whsec_% today',
   'x-api-key: % was rejected',
   'Command failed: DB_PASS=% deploy --token % --force',
   'Command failed: mysqldump -u root -p% db',
@@ -25,6 +31,8 @@ it.each([
 
 it.each([
   'Cookie: a=1; b=hunter2',
+  'Basic YWRh+hunter2==',
+  "{ authorization: 'a hunter2' }",
   'Authorization: Basic hunter2',
   '{"apiKey":"a hunter2"}',
   "{ secret: 'a hunter2' }",
@@ -35,7 +43,28 @@ it.each([
   expect(hideSecrets(text)).not.toContain('hunter2'),
 )
 
+it.each(['ghp_', 'github_pat_', 'glpat-', 'npm_', 'xoxb-', 'sk-', 'AIza', 'SG.'])(
+  'hideSecrets masks a token with the prefix %s',
+  (prefix) => expect(hideSecrets(`refused ${prefix}${'A1b2'.repeat(9)} today`)).toBe(`refused ${prefix}*** today`),
+)
+
+it('hideSecrets masks a JSON Web Token', () => {
+  expect(hideSecrets('refused eyJhbGciOiJub25lIn0.eyJzdWIiOjF9.c2ln today')).toBe('refused eyJ*** today')
+})
+
+it.each([1, 2, 3])('hideSecrets masks a password in JSON that is nested %i deep, and keeps the next field', (depth) => {
+  let text = JSON.stringify({ password: 'a "quoted" hunter2', user: 'ada' })
+  for (let level = 0; level < depth; level++) text = JSON.stringify({ body: text })
+
+  expect(hideSecrets(text)).not.toContain('hunter2')
+  expect(hideSecrets(text)).toContain('ada')
+})
+
 it.each([
+  'the bearer token is missing',
+  'Basic authentication failed, and basic HTTP is off in the basic 2024 plan',
+  'lost "token:ada" and "password-reset:42"',
+  'task-Invoices-of-last-month and sk-translation-of-the-invoice failed in npm_config_registry_mirror_url',
   'Unexpected token < in JSON',
   'TokenExpiredError: jwt expired',
   'password authentication failed for user "app"',
