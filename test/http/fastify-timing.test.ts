@@ -9,6 +9,7 @@ import { deferred } from '../../src/core/deferred.js'
 import { resolveSynchronously } from '../../src/http/fastify-timing.js'
 import { type FastifyIdempotentHooks, fastifyIdempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { FASTIFY_RELEASES } from './fastify-releases.js'
 
 const KEY_HEADER = { 'idempotency-key': 'k' }
@@ -70,7 +71,7 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
             .catch(() => args[2]), // falls back to the original payload
     ],
   ])('behind a wrapper of onSend that %s, later hooks process each response once', async (_, wrap) => {
-    const hooks = fastifyIdempotent(memoryRecords(), { scope, required: false })
+    const hooks = toRouteOptions(fastifyIdempotent(memoryRecords(), { scope, required: false }))
     const laterHook = vi.fn((_request, _reply, body) => nextTurn().then(() => `[${body}]`))
     const post = startRoute({ ...hooks, onSend: [wrap(hooks.onSend), laterHook] }, async () => 'paid')
 
@@ -82,11 +83,14 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
   it.each([200, 404, 502])(
     'awaiting a reply with status %i resolves only after its stream has been read',
     async (status) => {
-      const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
-        let file = 'receipt'
-        await reply.code(status).send(Readable.from([nextTurn().then(() => file)]))
-        file = 'deleted'
-      })
+      const post = startRoute(
+        toRouteOptions(fastifyIdempotent(memoryRecords(), { scope })),
+        async (_request, reply) => {
+          let file = 'receipt'
+          await reply.code(status).send(Readable.from([nextTurn().then(() => file)]))
+          file = 'deleted'
+        },
+      )
 
       expect((await post()).body).toBe('receipt')
     },
@@ -94,7 +98,7 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
 
   it('reply.sent is true in every microtask between reply.send and the end of the response', async () => {
     const observedStates = new Set<string>()
-    const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
+    const post = startRoute(toRouteOptions(fastifyIdempotent(memoryRecords(), { scope })), async (_request, reply) => {
       reply.send('paid')
       for (let microtask = 0; microtask < 1_000; microtask++) {
         observedStates.add(`sent: ${reply.sent}, written: ${reply.raw.headersSent}`)
@@ -110,7 +114,7 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
 
   it('reply.then calls back once if it is called before the response', async () => {
     const callback = vi.fn()
-    const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), async (_request, reply) => {
+    const post = startRoute(toRouteOptions(fastifyIdempotent(memoryRecords(), { scope })), async (_request, reply) => {
       reply.then(callback, callback)
       return 'paid'
     })
@@ -124,7 +128,7 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
   it('awaiting a reply rejects if its response is destroyed with an error', async () => {
     const failure = new Error('the response broke')
     const replyOutcome = deferred<unknown>()
-    const post = startRoute(fastifyIdempotent(memoryRecords(), { scope }), (_request, reply) => {
+    const post = startRoute(toRouteOptions(fastifyIdempotent(memoryRecords(), { scope })), (_request, reply) => {
       reply.then(() => replyOutcome.resolve('sent'), replyOutcome.resolve)
       reply.raw.destroy(failure)
     })
@@ -136,7 +140,7 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
   it('a request that an earlier hook rejects does not reach the store, even with an async onSend hook', async () => {
     const records = memoryRecords()
     const begin = vi.fn(records.begin)
-    const hooks = fastifyIdempotent({ ...records, begin }, { scope })
+    const hooks = toRouteOptions(fastifyIdempotent({ ...records, begin }, { scope }))
     const post = startRoute(
       { preHandler: [sendForbidden, hooks.preHandler], onSend: [async () => {}, hooks.onSend] },
       () => 'paid',
@@ -147,8 +151,8 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
   })
 
   it('a request that a later hook rejects skips the handler on a route with two pairs of idempotency hooks', async () => {
-    const first = fastifyIdempotent(memoryRecords(), { scope })
-    const second = fastifyIdempotent(memoryRecords(), { scope })
+    const first = toRouteOptions(fastifyIdempotent(memoryRecords(), { scope }))
+    const second = toRouteOptions(fastifyIdempotent(memoryRecords(), { scope }))
     const handler = vi.fn()
     const post = startRoute(
       { preHandler: [first.preHandler, second.preHandler, sendForbidden], onSend: [first.onSend, second.onSend] },
@@ -160,7 +164,7 @@ describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {
   })
 
   it('the handler continues past await reply if an HTTP/2 client disconnects during a later onSend hook', async () => {
-    const hooks = fastifyIdempotent(memoryRecords(), { scope })
+    const hooks = toRouteOptions(fastifyIdempotent(memoryRecords(), { scope }))
     const commit = vi.fn()
     const disconnected = deferred()
     const app = fastify({ http2: true })

@@ -14,6 +14,7 @@ import { deferred } from '../../src/core/deferred.js'
 import { expressIdempotent, fastifyIdempotent, type IdempotentOptions } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { listen } from './servers.js'
 
 const POST = { method: 'POST', headers: { 'idempotency-key': 'k' } }
@@ -297,7 +298,7 @@ describe('Fastify', () => {
     ])('sending %s gives a 500, and leaves the outcome unknown', async (_, makePayload) => {
       const post = await start((app) => {
         if (owner !== "Fastify's") app.setErrorHandler((_error, _request, reply) => reply.code(500).send('sorry'))
-        const hooks = fastifyIdempotent(memoryRecords(), { scope: () => 'a' })
+        const hooks = toRouteOptions(fastifyIdempotent(memoryRecords(), { scope: () => 'a' }))
         app.post('/', hooks, async (_request, reply) => reply.type('text/plain').send(makePayload()))
       })
 
@@ -311,7 +312,7 @@ describe('Fastify', () => {
       Readable.from(failAfterFirstChunk(Object.assign(new Error('missing'), { statusCode: 404 }))),
       'found',
     ]
-    const hooks = fastifyIdempotent(memoryRecords(), { scope: () => 'a' })
+    const hooks = toRouteOptions(fastifyIdempotent(memoryRecords(), { scope: () => 'a' }))
     const post = await start((app) => app.post('/', hooks, async () => payloads.shift()))
 
     expect((await post()).statusCode).toBe(404)
@@ -332,7 +333,11 @@ describe('Fastify', () => {
         'onRequest',
         async (_request, reply) => void scopeStarted.promise.then(() => void reply.code(503).send()),
       )
-      app.post('/', fastifyIdempotent(memoryRecords(), { scope, onError: reported.resolve }), () => 'paid')
+      app.post(
+        '/',
+        toRouteOptions(fastifyIdempotent(memoryRecords(), { scope, onError: reported.resolve })),
+        () => 'paid',
+      )
     })
 
     expect((await post()).statusCode).toBe(503)

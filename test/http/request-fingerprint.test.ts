@@ -12,6 +12,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent, idempotent } from '../../src/http/index.js'
 import { fingerprintOfRequest } from '../../src/http/request-fingerprint.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { frameworks, listen } from './servers.js'
 
 const scope = () => 'a'
@@ -195,7 +196,7 @@ describe.each([
 it('Fastify: a body that a parser passes on as a stream is compared by its bytes', async () => {
   const app = fastify()
   app.addContentTypeParser('*', (_request, payload, done) => done(null, payload))
-  app.post('/', { ...fastifyIdempotent(memoryRecords(), { scope }) }, (request, reply) => {
+  app.post('/', toRouteOptions(fastifyIdempotent(memoryRecords(), { scope })), (request, reply) => {
     reply.send(request.body)
   })
   await app.listen({ port: 0, host: '127.0.0.1' })

@@ -15,6 +15,7 @@ import { compress } from 'hono/compress'
 import { stream } from 'hono/streaming'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 
 export const RESPONSE_BYTES_MAX = 2_000
 const options = { scope: () => 'ada', responseBytesMax: RESPONSE_BYTES_MAX }
@@ -138,7 +139,7 @@ const fastifyResponder: Responder = {
   listStyles: () => Object.keys(FASTIFY_STYLES),
   async createServer(compression, getPlan) {
     const app = fastify()
-    const hooks = fastifyIdempotent(memoryRecords(), options)
+    const hooks = toRouteOptions(fastifyIdempotent(memoryRecords(), options))
 
     for (const [path, onSend] of listRoutes<onSendAsyncHookHandler>(compression, gzipHook, hooks.onSend)) {
       // `onSend` hooks run from the handler to the client, so the list is reversed.

@@ -23,6 +23,7 @@ import {
   idempotent,
 } from '../../src/http/index.js'
 import type { Records, RunInfo } from '../../src/idempotency/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { type CreateFastify, FASTIFY_RELEASES } from './fastify-releases.js'
 
 export interface HandlerState {
@@ -173,10 +174,10 @@ async function startFastify(fastify: CreateFastify, records: Records, options?: 
   )
 
   app.route<{ Querystring: { mode?: string } }>({
-    method: ['GET', 'HEAD', 'POST', 'PUT', 'PATCH'],
+    method: ['GET', 'HEAD', 'POST', 'PUT', 'PATCH', 'DELETE'],
     exposeHeadRoute: false,
     url: '/payments/:id?',
-    ...fastifyIdempotent(records, { scope, ...options }),
+    ...toRouteOptions(fastifyIdempotent(records, { scope, ...options })),
     async handler(request, reply) {
       const mode = request.query.mode ?? null
       const payment = await handlePayment(handlerState, fastifyRun(request), mode)

@@ -17,6 +17,7 @@ import { deferred } from '../../src/core/deferred.js'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent, idempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { waitUntil } from '../servers/waiting.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { type CreateFastify, FASTIFY_RELEASES } from './fastify-releases.js'
 import { listen } from './servers.js'
 
@@ -38,7 +39,7 @@ function fastifyEcho(create: CreateFastify, { login, onResponse }: Hooks = {}) {
   app.addContentTypeParser('text/csv', (_request, _body, done) => done(null))
   app.addHook('preHandler', async () => void (await login?.()))
   app.addHook('onSend', async () => onResponse?.())
-  return app.post('/', fastifyIdempotent(memoryRecords(), options), ({ raw }) => text(raw))
+  return app.post('/', toRouteOptions(fastifyIdempotent(memoryRecords(), options)), ({ raw }) => text(raw))
 }
 
 async function fastifyServer(create: CreateFastify, hooks: Hooks): Promise<http2.Http2Server> {

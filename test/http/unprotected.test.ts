@@ -1,6 +1,7 @@
 // Some configuration mistakes silently disable the idempotency or fencing of a route. Each of them must print a
 // warning, and a correct application must print none.
 import { createServer } from 'node:http'
+import { inspect } from 'node:util'
 import express from 'express'
 import fastify, { type FastifyReply, type FastifyRequest, type RouteShorthandOptions } from 'fastify'
 import { afterEach, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
@@ -14,6 +15,7 @@ import {
 } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { FASTIFY_RELEASES } from './fastify-releases.js'
 import { frameworks, listen } from './servers.js'
 
@@ -44,7 +46,7 @@ describe('a Fastify route', () => {
     const schema = { headers: { type: 'object', properties: { 'x-count': { type: 'integer' } } } }
     app.all(
       '/orders/:id',
-      { schema, ...arrangeHooks(fastifyIdempotent(memoryRecords(), makeOptions())) },
+      { schema, ...arrangeHooks(toRouteOptions(fastifyIdempotent(memoryRecords(), makeOptions()))) },
       async () => 'paid',
     )
     const url = await app.listen({ port: 0, host: '127.0.0.1' })
@@ -57,6 +59,21 @@ describe('a Fastify route', () => {
     await app.close()
     return statuses
   }
+
+  it('cannot be defined with a spread of the hooks, which could overwrite its authentication', () => {
+    const hooks = fastifyIdempotent(memoryRecords(), makeOptions())
+    const advice = 'write { preHandler: [login, hooks.preHandler], onSend: hooks.onSend }'
+
+    expect(() => ({ preHandler: login, ...(hooks as object) })).toThrow(advice)
+    expect(() => fastify().post('/', hooks, () => 'paid')).toThrow(advice)
+  })
+
+  it('can get its hooks from a decorator, which can be logged', () => {
+    const hooks = fastifyIdempotent(memoryRecords(), makeOptions())
+
+    expect(fastify().decorate('idempotent', hooks).hasDecorator('idempotent')).toBe(true)
+    expect(inspect(hooks)).toContain('preHandler')
+  })
 
   it.each(['preHandler', 'onSend'])(
     'warns if a hook of the application overwrites the idempotency %s hook',
@@ -116,7 +133,7 @@ describe('a Fastify route', () => {
       const app = fastify({ forceCloseConnections: true })
       onTestFinished(() => app.close())
       const closed = new Promise((resolve) => {
-        app.post('/', { ...fastifyIdempotent(memoryRecords(), makeOptions()) }, (_request, reply) => {
+        app.post('/', toRouteOptions(fastifyIdempotent(memoryRecords(), makeOptions())), (_request, reply) => {
           reply.raw.once('close', resolve).destroy()
         })
       })

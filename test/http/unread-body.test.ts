@@ -14,6 +14,7 @@ import { expressIdempotent, fastifyIdempotent, fenced, honoIdempotent, idempoten
 import { DISCARD_BYTES_MAX } from '../../src/http/unread-body.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { listen } from './servers.js'
 
 const MIB = 2 ** 20
@@ -48,7 +49,7 @@ const honoApp = () => new Hono().post('/', honoIdempotent(memoryRecords(), optio
 async function fastifyListener(): Promise<RequestListener> {
   const app = fastify()
   app.addContentTypeParser('*', (_request, _body, done) => done(null))
-  await app.post('/', fastifyIdempotent(memoryRecords(), options), async () => '').ready()
+  await app.post('/', toRouteOptions(fastifyIdempotent(memoryRecords(), options)), async () => '').ready()
   return app.routing
 }
 

@@ -16,6 +16,7 @@ import multer from 'multer'
 import { afterAll, describe, expect, it } from 'vitest'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent, idempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
+import { toRouteOptions } from './fastify-hooks.js'
 import { listen, type TestServer } from './servers.js'
 
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-uploads-'))
@@ -118,7 +119,7 @@ const fastifySetup = (
   async start() {
     const app = fastify()
     await app.register(multipart, attachFieldsToBody === undefined ? {} : { attachFieldsToBody })
-    app.post('/', { ...fastifyIdempotent(memoryRecords(), { scope }) }, async (request) => {
+    app.post('/', toRouteOptions(fastifyIdempotent(memoryRecords(), { scope })), async (request) => {
       const sizes: number[] = []
       if (attachFieldsToBody) return Object.keys(request.body as object)
       for await (const file of request.files()) sizes.push((await file.toBuffer()).length)

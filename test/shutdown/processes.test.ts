@@ -144,7 +144,8 @@ const SERVER_SOURCES = {
   'expressIdempotent on Express 5': expressServerSource('express'),
   fastifyIdempotent: `
     import fastify from 'fastify'
-    const app = fastify().post('/', http.fastifyIdempotent(slowRecords, options),
+    const { preHandler, onSend } = http.fastifyIdempotent(slowRecords, options)
+    const app = fastify().post('/', { preHandler, onSend },
       (request) => pay(http.fastifyRun(request)))
     const { server } = await app.ready()`,
   honoIdempotent: `

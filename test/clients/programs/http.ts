@@ -27,8 +27,10 @@ export function withExpress(): void {
 }
 
 export function withFastify(): void {
-  const hooks = fastifyIdempotent(records, { scope: (request) => String(request.headers['x-tenant']) })
-  fastify().post('/payments', { ...hooks }, async (request, reply) => reply.code(201).send(fastifyRun(request)?.key))
+  const { preHandler, onSend } = fastifyIdempotent(records, { scope: (request) => String(request.headers['x-tenant']) })
+  fastify().post('/payments', { preHandler, onSend }, async (request, reply) =>
+    reply.code(201).send(fastifyRun(request)?.key),
+  )
 }
 
 export function withHono(): void {
