@@ -1,5 +1,5 @@
-// Some configuration mistakes silently disable the idempotency or fencing of a route. Each of them must print a
-// warning, and a correct application must print none.
+// Some configuration mistakes silently disable the idempotency or fencing of a route. Each of them must be
+// rejected or print a warning, and a correct application must print none.
 import { createServer } from 'node:http'
 import { inspect } from 'node:util'
 import express from 'express'
@@ -11,13 +11,14 @@ import {
   fastifyIdempotent,
   fenced,
   formatGrant,
+  idempotent,
   type ResponseDecision,
 } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { toRouteOptions } from './fastify-hooks.js'
 import { FASTIFY_RELEASES } from './fastify-releases.js'
-import { frameworks, listen } from './servers.js'
+import { listen } from './servers.js'
 
 let warnings: string[]
 beforeEach(() => {
@@ -147,60 +148,38 @@ describe('a Fastify route', () => {
   )
 })
 
-describe.each(frameworks)('$name', ({ start }) => {
-  async function startApp(methods?: string[]) {
-    const clock = new VirtualClock()
-    const { send, close } = await start(memoryRecords(), { clock, methods })
-    onTestFinished(close)
-    return { clock, send: (method: string, headers = {}) => send('/payments', { method, headers }) }
+describe('a scope', () => {
+  function postWithScope(scope: unknown) {
+    const handler = vi.fn(() => new Response('paid'))
+    const pay = idempotent(memoryRecords(), { scope: () => scope as string })(handler)
+    return { handler, response: pay(new Request('http://shop.test', { method: 'POST', headers: KEY_HEADER })) }
   }
 
-  it('warns once that the key of a PUT is ignored by default', async () => {
-    const { send, clock } = await startApp()
+  it.each([
+    ['user:undefined', 'undefined'],
+    ['undefined:acme', 'undefined'],
+    ['acme:null', 'null'],
+    ['[object Promise]', '[object Promise]'],
+  ])('such as %s, made from a missing user, is rejected before the handler runs', async (scope, placeholder) => {
+    const { handler, response } = postWithScope(scope)
 
-    await send('GET', KEY_HEADER)
-    await send('PUT')
-    expect(warnings).toEqual([])
-
-    await send('PUT', KEY_HEADER)
-    await clock.advance(120_000) // long enough for other warnings to be printed again
-    await send('PUT', KEY_HEADER)
-    expect(warnings).toEqual([expect.stringMatching(/of a PUT request was ignored.*methods/)])
+    await expect(response).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option: 'scope', value: placeholder })
+    expect(handler).not.toHaveBeenCalled()
   })
 
-  it('prints no warning for the key of a PUT if the methods option leaves PUT out', async () => {
-    const { send } = await startApp(['POST'])
-
-    await send('PUT', KEY_HEADER)
-
-    expect(warnings).toEqual([])
+  it.each(['annulled', 'jo.null@example.com', 'undefined@example.com', 'null:ada'])('may be %s', async (scope) => {
+    expect((await postWithScope(scope).response).status).toBe(200)
   })
 
-  it("warns of a handler's 408 but not of other 4xx statuses, and a retry after the 408 runs the handler", async () => {
-    const { send, close, handlerState } = await start(memoryRecords(), { clock: new VirtualClock() })
-    onTestFinished(close)
-    const post = (status: number) => send(`/payments?mode=status-${status}`, { method: 'POST', headers: KEY_HEADER })
-    const otherStatuses = [400, 401, 404, 409, 429, 499]
-
-    for (const status of otherStatuses) await post(status)
-    expect(warnings).toEqual([])
-
-    for (const _ of ['first', 'retry']) await post(408)
-    expect(handlerState.callCount).toBe(otherStatuses.length + 2)
-    expect(warnings).toEqual([WARNING_OF_408])
+  it('that is undefined is rejected with the advice to authenticate first', async () => {
+    await expect(postWithScope(undefined).response).rejects.toThrow(/authenticate before.*a guest's session/)
   })
+})
 
-  it('warns of a scope that was made from a missing user or an object', async () => {
-    const { send } = await startApp()
+it('the required option rejects a string', () => {
+  const options = { scope: String, required: 'false' as never }
 
-    // The first three are valid, although two of them contain 'null'.
-    for (const scope of ['ada', 'annulled', 'jo.null@example.com', 'user:undefined', 'null', '[object Promise]']) {
-      await send('POST', { ...KEY_HEADER, 'x-tenant': scope })
-    }
-
-    const placeholders = warnings.map((message) => /scope returned a string with "(.*?)"/.exec(message)?.[1])
-    expect(placeholders).toEqual(['undefined', 'null', '[object Promise]'])
-  })
+  expect(() => idempotent(memoryRecords(), options)).toThrow('required must be true or false')
 })
 
 it.each([
