@@ -315,3 +315,41 @@ it.each([
     expect(handledBodies).toEqual(['aaaa'])
   },
 )
+
+it.each([
+  {
+    name: 'Express',
+    create: async () =>
+      http.createServer(
+        express().put('/', expressIdempotent(memoryRecords(), options), async (req, res) => res.send(await text(req))),
+      ),
+  },
+  {
+    name: 'Fastify',
+    async create() {
+      const app = fastify().addContentTypeParser('text/csv', (_request, _body, done) => done(null))
+      await app.put('/', toRouteOptions(fastifyIdempotent(memoryRecords(), options)), ({ raw }) => text(raw)).ready()
+      return app.server
+    },
+  },
+  {
+    name: 'a web-standard server',
+    async create() {
+      const handle = idempotent(memoryRecords(), options)
+      return http.createServer(getRequestListener(handle(async (request) => new Response(await request.text()))))
+    },
+  },
+])('in $name, the handler of a PUT gets a whole chunked upload above bodyBytesMax', async ({ create }) => {
+  const { send, close } = await listen(await create())
+  onTestFinished(close)
+  const upload = new Blob(['x'.repeat(2 ** 21)])
+
+  const response = await send('/', {
+    method: 'PUT',
+    headers: HEADERS,
+    body: upload.stream(),
+    duplex: 'half',
+  } as RequestInit)
+
+  expect((await response.text()).length).toBe(upload.size)
+})
