@@ -28,7 +28,6 @@ beforeEach(() => {
 afterEach(() => void vi.restoreAllMocks())
 
 const KEY_HEADER = { 'idempotency-key': 'k' }
-const WARNING_OF_408 = expect.stringMatching(/a 408 freed.*respond with 503.*decide.*'record' for 408/)
 /** Repeats of a warning are counted per clock, so each test has its own clock. */
 const makeOptions = () => ({ scope: () => 'ada', clock: new VirtualClock() })
 
@@ -206,20 +205,19 @@ it.each([
   },
 )
 
-const recordTimeouts = ({ status }: { status: number }): ResponseDecision =>
-  [400, 422].includes(status) ? 'forget' : 'record'
+const forgetTimeouts = ({ status }: { status: number }): ResponseDecision => (status === 408 ? 'forget' : 'record')
 
 it.each([
-  { result: 'warns, and the retry charges again', status: 408, expectedCharges: 2, expectedWarnings: [WARNING_OF_408] },
-  { result: 'is replayed', status: 503, expectedCharges: 1, expectedWarnings: [] },
+  { result: 'leaves the outcome unknown', status: 408, retryStatus: 500, expectedCharges: 1 },
+  { result: 'is replayed', status: 503, retryStatus: 503, expectedCharges: 1 },
   {
-    result: 'is replayed if decide records it',
+    result: 'frees the key if decide says so',
     status: 408,
-    decide: recordTimeouts,
-    expectedCharges: 1,
-    expectedWarnings: [],
+    decide: forgetTimeouts,
+    retryStatus: 408,
+    expectedCharges: 2,
   },
-])("a timeout middleware's $status $result", async ({ status, decide, expectedCharges, expectedWarnings }) => {
+])("a timeout middleware's $status $result", async ({ status, decide, retryStatus, expectedCharges }) => {
   let charges = 0
   const timeout: express.RequestHandler = (req, res, next) => {
     req.once('timeout', () => res.sendStatus(status))
@@ -232,11 +230,13 @@ it.each([
   const { send, close } = await listen(createServer(app))
   onTestFinished(close)
 
-  for (const _ of ['first', 'retry'])
-    expect((await send('/', { method: 'POST', headers: KEY_HEADER })).status).toBe(status)
+  const first = await send('/', { method: 'POST', headers: KEY_HEADER })
+  const retry = await send('/', { method: 'POST', headers: KEY_HEADER })
 
+  expect(first.status).toBe(status)
+  expect(retry.status).toBe(retryStatus)
   expect(charges).toBe(expectedCharges)
-  expect(warnings).toEqual(expectedWarnings)
+  expect(warnings).toEqual([])
 })
 
 it('fenced warns if admit returns false instead of throwing', async () => {
