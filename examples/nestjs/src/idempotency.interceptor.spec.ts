@@ -1,10 +1,12 @@
 import type { ExceptionFilter, INestApplication, NestInterceptor } from '@nestjs/common'
-import { Controller, Post, UseInterceptors } from '@nestjs/common'
+import { ConflictException, Controller, Post, UseInterceptors } from '@nestjs/common'
 import { Test } from '@nestjs/testing'
 import { memoryRecords } from 'holdfast/memory'
 import { catchError, finalize, retry } from 'rxjs'
 import { Holdfast } from './holdfast.module'
 import { IdempotencyInterceptor } from './idempotency.interceptor'
+
+const afterCharge = jest.fn()
 
 @Controller()
 class PaymentsController {
@@ -13,6 +15,7 @@ class PaymentsController {
   @Post()
   @UseInterceptors(IdempotencyInterceptor)
   pay() {
+    afterCharge()
     return { payment: ++this.payments }
   }
 }
@@ -45,9 +48,10 @@ const filter: ExceptionFilter = {
 beforeEach(async () => {
   openTransactions = 0
   filterErrors = []
+  afterCharge.mockReset()
   const providers = [{ provide: Holdfast, useValue: { records: memoryRecords() } }]
   const module = await Test.createTestingModule({ controllers: [PaymentsController], providers }).compile()
-  app = module.createNestApplication().useGlobalInterceptors(transaction).useGlobalFilters(filter)
+  app = module.createNestApplication({ logger: false })
   app.use((request: { user?: string }, _response: unknown, next: () => void) => {
     request.user = 'ada'
     next()
@@ -60,7 +64,8 @@ async function post(headers: Record<string, string>) {
   return [response.status, await response.json()]
 }
 
-async function expectRunReplayAndRejection() {
+async function expectRunReplayAndRejection(...innerInterceptors: NestInterceptor[]) {
+  app.useGlobalInterceptors(transaction, ...innerInterceptors).useGlobalFilters(filter)
   await app.listen(0, '127.0.0.1')
   expect(await post({ 'idempotency-key': 'k' })).toEqual([201, { payment: 1 }])
   expect(await post({ 'idempotency-key': 'k' })).toEqual([201, { payment: 1 }])
@@ -68,12 +73,11 @@ async function expectRunReplayAndRejection() {
   expect({ openTransactions, filterErrors }).toEqual({ openTransactions: 0, filterErrors: [] })
 }
 
-it('lets an earlier interceptor end its transaction after a replay or a rejection', expectRunReplayAndRejection)
+it('lets an earlier interceptor end its transaction after a replay or a rejection', () => expectRunReplayAndRejection())
 
 it('does not run again if an earlier interceptor retries a replay', async () => {
   const begin = jest.spyOn(app.get(Holdfast).records, 'begin')
-  app.useGlobalInterceptors({ intercept: (_context, next) => next.handle().pipe(retry(1)) })
-  await expectRunReplayAndRejection()
+  await expectRunReplayAndRejection({ intercept: (_context, next) => next.handle().pipe(retry(1)) })
   expect(begin).toHaveBeenCalledTimes(2)
 })
 
@@ -84,4 +88,19 @@ it('keeps a replay intact if a session middleware delays its end', async () => {
     next()
   })
   await expectRunReplayAndRejection()
+})
+
+it.each([
+  ["does not charge again after an SDK's 429", Object.assign(new Error('slow down'), { statusCode: 429 }), 500],
+  ["lets a retry run after the application's own 409", new ConflictException(), 201],
+])('%s', async (_title, error, retryStatus) => {
+  afterCharge.mockImplementationOnce(() => {
+    throw error
+  })
+  await app.listen(0, '127.0.0.1')
+  await post({ 'idempotency-key': 'k' })
+
+  const [status] = await post({ 'idempotency-key': 'k' })
+
+  expect(status).toBe(retryStatus)
 })
