@@ -1,6 +1,6 @@
-// Runs idempotent.test.ts on Hono 5, by replacing the `hono` imports of the test servers. Hono 5 needs Node 22, so the
-// other files use Hono 4.
+// Runs two test files on Hono 5, by replacing their `hono` imports. Hono 5 needs Node 22, so the other files use Hono 4.
 import { vi } from 'vitest'
+import './hono-headers.test.js'
 import './idempotent.test.js'
 
 vi.mock('hono', () => vi.importActual('../clients/latest/node_modules/hono/dist/index.js'))
