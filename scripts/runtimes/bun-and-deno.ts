@@ -28,6 +28,7 @@ const sharedChecks = (start: Start): Check[] => [
   runsProgram('the conformance suite on Postgres', start, 'main.mjs', 'postgresConformance'),
   runsProgram('the conformance suite on Redis', start, 'main.mjs', 'redisConformance'),
   runsProgram('a fenced write, once and the cache', start, 'main.mjs', 'features'),
+  runsProgram('retried requests', start, 'main.mjs', 'requests'),
   { title: "the README's first script runs in one of two processes", run: (fixture) => checkReadme(fixture, start) },
   { title: 'a schedule runs, and SIGTERM shuts down gracefully', run: (fixture) => checkService(fixture, start) },
   ...[['run'], ['elect'], ['schedule', '* * * * * *']].map(([command = '', ...cron]) => ({

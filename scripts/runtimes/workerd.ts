@@ -24,6 +24,7 @@ export const workerdChecks: readonly Check[] = [
   runsProgram('the conformance suite on Postgres', 'postgresConformance'),
   runsProgram('the conformance suite on Redis', 'redisConformance'),
   runsProgram('a fenced write, once and the cache', 'features'),
+  runsProgram('retried requests', 'requests'),
   { title: 'concurrent requests hold the lock one at a time', run: checkConcurrentRequests },
   { title: 'after a disconnect, the lock is released', run: (fixture) => checkDisconnect(fixture, '/report') },
   {

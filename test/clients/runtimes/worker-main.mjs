@@ -5,9 +5,10 @@ import { Hono } from 'hono'
 import { postgresConformance, redisConformance } from './conformance.mjs'
 import { features } from './features.mjs'
 import { withHoldfast } from './holdfast.mjs'
+import { requests } from './requests.mjs'
 import recipe from './worker.mjs'
 
-const programs = { postgresConformance, redisConformance, features }
+const programs = { postgresConformance, redisConformance, features, requests }
 
 /** The test reads and changes this through /state. Work does not finish while `isPaused` is set. */
 const state = { isPaused: false, shouldFail: false, started: 0, finished: 0, mostAtOnce: 0, row: 'old' }
@@ -29,7 +30,7 @@ const scope = () => 'one user'
 app.post(
   '/payments',
   (c, next) => honoIdempotent(c.env.records, { scope })(c, next),
-  async (c) => c.text(await work(), 201),
+  async (c) => c.text(await work(c.req.raw.signal), 201),
 )
 
 const rowsOf = ({ cache }) => cache.namespace('rows', { ttlMs: 600_000, load: () => state.row })
