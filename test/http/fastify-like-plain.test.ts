@@ -115,13 +115,13 @@ const findKnownDifference = (program: Program, verdict: Verdict): string | undef
 const REGRESSION_CASES: Record<string, Partial<Program>> = {
   'a later hook that sends 403 skips the handler': { guardAfter: 'sends' },
   'a later hook that sends 202 skips the handler': { guardAfter: 'sendsAccepted' },
-  'a rejection of a DELETE behind an async onSend hook skips the handler': {
-    method: 'DELETE',
+  'a rejection of a GET behind an async onSend hook skips the handler': {
+    method: 'GET',
     guardAfter: 'sends',
     onSendAfter: 'async',
   },
-  'a rejection of a DELETE by an async error handler skips the handler': {
-    method: 'DELETE',
+  'a rejection of a GET by an async error handler skips the handler': {
+    method: 'GET',
     guardAfter: 'sendsError',
     errorHandler: 'returns',
   },
@@ -135,7 +135,7 @@ const REGRESSION_CASES: Record<string, Partial<Program>> = {
     onSendAfter: 'slow',
     disconnect: 15,
   },
-  'a handler of a DELETE that sends and throws responds once': { method: 'DELETE', handler: 'sendsThenThrowsSync' },
+  'a handler of a GET that sends and throws responds once': { method: 'GET', handler: 'sendsThenThrowsSync' },
   'a transaction commits after an early client disconnect': {
     handler: 'returnsReplyInTransaction',
     disconnect: 'atStart',
@@ -165,7 +165,7 @@ const REGRESSION_CASES: Record<string, Partial<Program>> = {
   'callNotFound responds with 404 if the hooks are added with addHook': { handler: 'notFound', addedWith: 'addHook' },
 }
 
-// The key of a DELETE and a failing store both cause warnings.
+// A failing store causes warnings.
 beforeAll(() => vi.spyOn(process, 'emitWarning').mockReturnValue().mockRestore)
 
 describe.each(FASTIFY_RELEASES)('$name', ({ fastify }) => {

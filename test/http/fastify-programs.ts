@@ -152,8 +152,8 @@ const PARTS = {
   onError: { chance: 0.1, forms: listNames(DELAYS) },
   errorHandler: { chance: 0.35, forms: listNames(ERROR_HANDLERS) },
   addedWith: { chance: 1, forms: ['route', 'addHook'] },
-  /** By default, the hooks ignore the idempotency key of a DELETE. */
-  method: { chance: 0.4, forms: ['POST', 'DELETE'] },
+  /** The hooks ignore the idempotency key of a GET. */
+  method: { chance: 0.4, forms: ['POST', 'GET'] },
   /** When the client disconnects. A number is the time after the first `reply.send`, in ms. */
   disconnect: { chance: 0.55, forms: ['never', 'atStart', 1, 15, 24, 90] },
   /** The latency of each call to the store. */

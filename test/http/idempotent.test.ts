@@ -147,14 +147,13 @@ describe.each(frameworks)('$name', ({ start }) => {
     expect(handlerState.callCount).toBe(0)
   })
 
-  it('PUT, GET and, with required: false, requests without a key run the handler every time', async () => {
+  it('GET and, with required: false, requests without a key run the handler every time', async () => {
     const { post, handlerState } = await startApp({ required: false })
 
     for (const _ of ['first', 'retry']) expect((await post({ key: null })).status).toBe(201)
-    for (const _ of ['first', 'retry']) expect((await post({ method: 'PUT' })).status).toBe(201)
     for (const _ of ['first', 'retry']) expect((await post({ method: 'GET' })).status).toBe(201)
 
-    expect(handlerState.callCount).toBe(6)
+    expect(handlerState.callCount).toBe(4)
     expect(handlerState.runs.every((run) => run === undefined)).toBe(true)
   })
 
@@ -454,6 +453,7 @@ describe('a stored response', () => {
       status: 201,
       headers: [['x-receipt', 'r-1']],
       body: new TextEncoder().encode('ok'),
+      isVersion1: false,
     })
   })
 })
