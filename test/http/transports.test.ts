@@ -327,7 +327,8 @@ it.each([
   {
     name: 'Fastify',
     async create() {
-      const app = fastify().addContentTypeParser('text/csv', (_request, _body, done) => done(null))
+      const app = fastify()
+      app.addContentTypeParser('text/csv', (_request, _body, done) => done(null))
       await app.put('/', toRouteOptions(fastifyIdempotent(memoryRecords(), options)), ({ raw }) => text(raw)).ready()
       return app.server
     },
