@@ -94,7 +94,7 @@ export function keyOf(...parts: readonly (string | number | bigint)[]): string {
       throw new InvalidArgumentError(
         `parts[${i}]`,
         part,
-        "must be a non-empty string or a whole number: for a missing part use a placeholder, such as 'anonymous'",
+        "must be a non-empty string or a whole number: give an optional part a default, but never a user's id",
       )
     }
   }
