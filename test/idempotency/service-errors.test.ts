@@ -50,6 +50,16 @@ it.each([
   ['a 504 in an attached response', errorWith({ response: { statusCode: 504 } })],
   ['an error that wraps a reset', new Error('the payment failed', { cause: errorWith({ code: 'ECONNRESET' }) })],
   ['an SDK error that only its class identifies', new (class APIConnectionTimeoutError extends Error {})()],
+  ["an abort in OpenAI's SDK", new (class APIUserAbortError extends Error {})()],
+  ["a 504 in AWS's SDK", errorWith({ $metadata: { httpStatusCode: 504 } })],
+  ['a timeout of node-fetch', errorWith({ type: 'request-timeout' })],
+  ["gRPC's deadline", new Error('4 DEADLINE_EXCEEDED: Deadline exceeded after 0.9s')],
+  ['a lost connection of pg', new Error('Connection terminated unexpectedly')],
+  ['a lost connection of Knex', new Error('insert into "orders" default values - Connection terminated unexpectedly')],
+  ['a lost connection of postgres.js', errorWith({ code: 'CONNECTION_CLOSED' })],
+  ['a lost connection of Sequelize', errorWith({ parent: errorWith({ code: 'ECONNRESET' }) })],
+  ['a query timeout of Knex', errorWith({ name: 'KnexTimeoutError', timeout: 700 })],
+  ['a query timeout of mysql2', errorWith({ code: 'PROTOCOL_SEQUENCE_TIMEOUT' })],
 ])('the outcome is unknown after %s', async (_, error) => {
   expect(await callAgainAfter(() => Promise.reject(error))).toBe('UNKNOWN_OUTCOME')
 })
@@ -62,7 +72,14 @@ it.each([
   ['a 503', errorWith({ status: 503 })],
   ['a timeout while connecting', connectTimeout],
   ['a timeout while connecting to several addresses', errorWith({ code: 'ETIMEDOUT', errors: [connectTimeout] })],
+  [
+    "pg's timeout while connecting",
+    new Error('Connection terminated due to connection timeout', {
+      cause: new Error('Connection terminated unexpectedly'),
+    }),
+  ],
   ["a full pool's timeout", new (class TimeoutError extends Error {})()],
+  ["a timeout of Knex's pool", errorWith({ name: 'KnexTimeoutError' })],
   ['a lock wait', errorWith({ code: 'ER_LOCK_WAIT_TIMEOUT' })],
   ["an error that wraps the timeout of a lock's store", new Error('the wallet is busy', { cause: lockTimeout })],
   ['a thrown string', 'no'],
