@@ -157,10 +157,40 @@ describe.each([
     ['res.json() without a value', (res) => res.json(), ''],
     ['text under a JSON type', (res) => res.type('json').send('OK'), 'OK'],
     ['JSON without a content-length', (res) => res.type('json').end('[1]'), '[1]'],
+    ["lines of JSON, as in tRPC's stream", (res) => res.type('json').end('[1]\n[2]\n'), '[1]\n[2]\n'],
   ])('a whole response is replayed: %s', async (_, respond, body) => {
     const retry = await retryRoute((res, disconnect) => disconnect().then(() => respond(res)))
 
     expect(retry).toEqual({ status: 200, body })
+  })
+
+  it('an empty 201 with a JSON type is replayed', async () => {
+    const retry = await retryRoute(async (res, disconnect) => {
+      await disconnect()
+      res.writeHead(201, { 'content-type': 'application/json' }).end()
+    })
+
+    expect(retry).toEqual({ status: 201, body: '' })
+  })
+
+  it('the handler does not see the abort of req.signal, which Node has from version 24.16', async () => {
+    const addSignal: express.RequestHandler = (req, res, next) => {
+      const controller = new AbortController()
+      res.on('close', () => controller.abort())
+      Object.defineProperty(req, 'signal', { value: controller.signal, configurable: true })
+      next()
+    }
+
+    const retry = await retryAfterDisconnect((disconnect) =>
+      createServer(
+        createApp().post('/', addSignal, expressIdempotent(memoryRecords(), options), async (req, res) => {
+          await disconnect()
+          res.send(Reflect.get(req, 'signal').aborted ? 'one' : 'one two')
+        }),
+      ),
+    )
+
+    expect(retry).toEqual({ status: 200, body: 'one two' })
   })
 
   it('if a later parser would skip the body, only the retry runs the handler', async () => {
