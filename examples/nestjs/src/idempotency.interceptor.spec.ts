@@ -90,8 +90,11 @@ it('keeps a replay intact if a session middleware delays its end', async () => {
   await expectRunReplayAndRejection()
 })
 
+const errorWith = (fields: object) => Object.assign(new Error('refused'), fields)
+
 it.each([
-  ["does not charge again after an SDK's 429", Object.assign(new Error('slow down'), { statusCode: 429 }), 500],
+  ["does not charge again after an SDK's 429", errorWith({ statusCode: 429, headers: { date: 'today' } }), 500],
+  ["lets a retry run after the application's own error with a statusCode", errorWith({ statusCode: 422 }), 201],
   ["lets a retry run after the application's own 409", new ConflictException(), 201],
 ])('%s', async (_title, error, retryStatus) => {
   afterCharge.mockImplementationOnce(() => {
