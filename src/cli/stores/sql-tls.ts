@@ -28,7 +28,7 @@ const MODE_SPELLINGS: Record<SslMode, readonly string[]> = {
 }
 
 /** The parameters that set the mode. If a URL has several, the earliest in this list wins. */
-const MODE_PARAMETERS = ['sslmode', 'ssl-mode', 'ssl_mode', 'sslMode', 'sslaccept', 'ssl']
+export const MODE_PARAMETERS = ['sslmode', 'ssl-mode', 'ssl_mode', 'sslMode', 'sslaccept', 'ssl']
 const CA_PARAMETERS = ['sslrootcert', 'ssl-ca', 'ssl_ca', 'sslca']
 const CERT_PARAMETERS = ['sslcert', 'ssl-cert', 'ssl_cert']
 const KEY_PARAMETERS = ['sslkey', 'ssl-key', 'ssl_key']

@@ -1,6 +1,6 @@
 // Parses the parts that the URLs of Postgres and MySQL have in common.
 import { usageError } from '../exit.js'
-import { TLS_PARAMETERS } from './sql-tls.js'
+import { MODE_PARAMETERS, TLS_PARAMETERS } from './sql-tls.js'
 import { omitUndefined, parseServerUrl, readIntegerParameter, type ServerUrl, type ServerUrlRules } from './url.js'
 import type { UnknownParameterRules } from './url-warnings.js'
 
@@ -24,12 +24,16 @@ interface SqlUrl extends ServerUrl {
 /** `rules` has the parameters that only this database accepts. */
 export function parseSqlUrl(url: string, rules: ServerUrlRules & { readonly foreign: UnknownParameterRules }): SqlUrl {
   const sharedGuarded = ['sslmode', 'retentionMs', 'endedRetentionMs']
+  // Beside a mode that the CLI reads, another driver's `useSSL=true` leaves no doubt.
+  const setsTlsMode = MODE_PARAMETERS.some((name) => new RegExp(`[?&]${name}=`).test(url))
+  const { tls, ...foreignRules } = rules.foreign
   const parsed = parseServerUrl(url, {
     ...rules,
     hostMayBeMissing: true,
     parameters: [...new Set([...rules.parameters, ...sharedGuarded, 'user', 'password', ...TLS_PARAMETERS])],
     foreign: {
-      ...rules.foreign,
+      ...foreignRules,
+      ...(!setsTlsMode && tls !== undefined && { tls }),
       ignored: [...rules.foreign.ignored, ...PRISMA_POOL],
       guarded: [...rules.foreign.guarded, ...sharedGuarded],
     },

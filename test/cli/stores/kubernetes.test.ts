@@ -284,10 +284,10 @@ describe('when kubectl could choose a different cluster', () => {
     expect(result).toMatchObject({ code: 0, stderr: '' })
   })
 
-  it('with several kubeconfigs, the CLI uses the last context, and warns that kubectl uses the first', async () => {
-    const { stdout, stderr } = await withEarlierContexts('', 'other').holdfast('doctor')
+  it('with several kubeconfigs, the CLI refuses to use another context than kubectl', async () => {
+    const { code, stderr } = await withEarlierContexts('', 'other').holdfast('doctor')
 
-    expect(stdout).toContain('context "here"')
+    expect(code).toBe(64)
     expect(stderr).toMatch(/the CLI uses "here", but kubectl uses "other". Add \?context=NAME/)
   })
 

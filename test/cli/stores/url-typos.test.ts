@@ -1,13 +1,6 @@
-// The CLI warns about typos in a store URL that can make it use different locks from the application.
-import { afterAll, beforeEach, expect, it, vi } from 'vitest'
-import { warnAboutUrlTypos } from '../../../src/cli/stores/url-warnings.js'
-import { systemClock } from '../../../src/core/clock.js'
-import { captureWarnings } from '../../core/capture-warnings.js'
-
-// Each warning is printed only once a minute, so the clock advances by a minute before each test.
-let elapsedMinutes = 0
-beforeEach(() => void vi.spyOn(systemClock, 'monoMs').mockReturnValue(++elapsedMinutes * 60_000))
-afterAll(() => void vi.restoreAllMocks())
+// The CLI refuses typos in a store URL that can make it use different locks from the application.
+import { expect, it } from 'vitest'
+import { refuseUrlTypos } from '../../../src/cli/stores/url-warnings.js'
 
 it.each([
   ['postgres://db/a?pgbouncer=true?holdfast.schema=secret', 'a second "?"'],
@@ -18,23 +11,12 @@ it.each([
   ['redis://db?holdfast.prefix=secret\r&db=1', 'a line break'],
   ['sqlite:secret.db\n', 'a line break'],
   ['sqlite:secret.db ', 'ends with a space'],
-])('the typo in %j prints a warning that does not quote the URL', (url, typoDescription) => {
-  const warnings = captureWarnings()
-
-  warnAboutUrlTypos(url)
-
-  expect(warnings).toEqual([expect.stringContaining(typoDescription)])
-  expect(warnings.join()).toContain('first stop the jobs')
-  expect(warnings.join()).not.toContain('secret')
+])('the typo in %j is refused with an error that does not quote the URL', (url, typoDescription) => {
+  expect(() => refuseUrlTypos(url)).toThrow(typoDescription)
+  expect(() => refuseUrlTypos(url)).not.toThrow('secret')
 })
 
 it.each(['postgres://me:a?b=c@db/a?sslmode=require', 'redis://db?password=why?', 'sqlite:my leases.db'])(
-  'the valid URL %s prints no warning',
-  (url) => {
-    const warnings = captureWarnings()
-
-    warnAboutUrlTypos(url)
-
-    expect(warnings).toEqual([])
-  },
+  'the valid URL %s is accepted',
+  (url) => expect(() => refuseUrlTypos(url)).not.toThrow(),
 )

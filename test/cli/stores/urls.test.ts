@@ -1,5 +1,5 @@
 // How the CLI parses Redis and quorum URLs, its errors for invalid ones, which never contain a password, and its
-// warnings about TLS parameters that have less effect than they suggest.
+// handling of other drivers' TLS parameters.
 import { describe, expect, it } from 'vitest'
 import { CliError } from '../../../src/cli/exit.js'
 import { openStoreUrl } from '../../../src/cli/stores/index.js'
@@ -214,15 +214,16 @@ it.each<[string, (url: string) => unknown, string]>([
   ['mysql://db/a?tls=true', parseMysqlUrl, 'ignores the parameter "tls" .* sslmode=VERIFY_IDENTITY'],
   ['mysql://db/a?useSSL=true', parseMysqlUrl, 'ignores the parameter "useSSL" .* sslmode=VERIFY_IDENTITY'],
   ['postgres://db/a?requireSSL=true', parsePostgresUrl, 'ignores the parameter "requireSSL" .* sslmode=verify-full'],
-  [
-    'mysql://127.0.0.1/a?ssl-mode=verify-full',
-    parseMysqlUrl,
-    'does not check the host name .* sslmode=VERIFY_IDENTITY',
-  ],
-])('%s is less secure than it looks, so a warning names the parameter that works', (url, parse, pattern) => {
-  const warnings = captureWarnings()
+])('%s would connect without TLS, so an error names the parameter that works', (url, parse, pattern) => {
+  expect(() => parse(url)).toThrow(new RegExp(pattern))
+})
 
-  parse(url)
+it.each(['useSSL=false', 'useSSL=true&sslMode=REQUIRED'])('%s leaves no doubt about TLS, and is accepted', (query) => {
+  captureWarnings()
 
-  expect(warnings).toEqual([expect.stringMatching(pattern)])
+  expect(parseMysqlUrl(`mysql://db/a?${query}`).config.ssl !== undefined).toBe(query.includes('REQUIRED'))
+})
+
+it.each(['db', '127.0.0.1'])('on MySQL, sslmode=verify-full checks that the certificate names %s', (host) => {
+  expect(parseMysqlUrl(`mysql://${host}/a?sslmode=verify-full`).config.ssl).toMatchObject({ verifyIdentity: true })
 })
