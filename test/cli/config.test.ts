@@ -12,7 +12,7 @@ function writeConfigFile(content: string | Buffer): string {
   return file
 }
 
-it("the store comes from --store, then HOLDFAST_STORE, the user's file, the system's file and the default", () => {
+it("the store comes from --store, then HOLDFAST_STORE, the user's file and the system's file", () => {
   expect(configFiles()).toEqual([`${homedir()}/.config/holdfast.json`, '/etc/holdfast.json'])
 
   const userFile = writeConfigFile('{"store":"sqlite:/user"}')
@@ -23,7 +23,8 @@ it("the store comes from --store, then HOLDFAST_STORE, the user's file, the syst
   expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:/env' }, [writeConfigFile('broken')]).url).toBe('sqlite:/env')
   expect(chooseStore(undefined, {}, [userFile, systemFile]).url).toBe('sqlite:/user')
   expect(chooseStore(undefined, {}, [missingFile, systemFile]).url).toBe('sqlite:/system')
-  expect(chooseStore(undefined, {}, [missingFile]).isDefault).toBe(true)
+  expect(() => chooseStore(undefined, {}, [missingFile])).toThrow('no store is set')
+  expect(chooseStore(undefined, {}, [writeConfigFile('{"store":"local"}')]).isLocal).toBe(true)
 })
 
 it.each(['utf8', 'utf16le'] as const)('a config file in %s with a byte order mark and CRLF is read', (encoding) => {
@@ -72,17 +73,9 @@ it('the CLI uses ~/.config/holdfast.json silently, and names the file if its URL
   })
 })
 
-it('an empty HOLDFAST_STORE prints a warning that names the fallback, even with --quiet', async () => {
-  const workspace = createWorkspace()
-  workspace.env.HOLDFAST_STORE = ''
-  const run = () => workspace.holdfast('run', 'k', '--quiet', '--wait', '0', '--', 'true')
-  const fallbackWarning = (fallback: string) =>
-    expect.stringMatching(`^holdfast: warning: HOLDFAST_STORE is empty, so this command uses ${fallback}.*\n$`)
+it('an empty HOLDFAST_STORE is refused even if a config file names a store, but --store overrides it', () => {
+  const files = [writeConfigFile('{"store":"sqlite:/user"}')]
 
-  await run() // creates the default file, and names it in a second line
-  expect(await run()).toMatchObject({ code: 0, stderr: fallbackWarning('a local SQLite file') })
-
-  mkdirSync(workspace.file('.config'))
-  writeFileSync(workspace.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')
-  expect(await run()).toMatchObject({ code: 0, stderr: fallbackWarning('the store in .*holdfast.json') })
+  expect(() => chooseStore(undefined, { HOLDFAST_STORE: ' ' }, files)).toThrow('HOLDFAST_STORE is empty')
+  expect(chooseStore('sqlite:/flag', { HOLDFAST_STORE: '' }, files).url).toBe('sqlite:/flag')
 })

@@ -15,7 +15,7 @@ export { isProcessAlive } from '../servers/ps.js'
 
 export const CLI_PATH = fileURLToPath(new URL('../../dist/cli/main.js', import.meta.url))
 if (!existsSync(CLI_PATH)) throw new Error('the command line is not built: run `npm run build` first')
-if (existsSync('/etc/holdfast.json')) throw new Error('the tests of the default store would use /etc/holdfast.json')
+if (existsSync('/etc/holdfast.json')) throw new Error('the tests of a missing store would use /etc/holdfast.json')
 
 export interface ProcessResult {
   readonly code: number | null

@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { expect, it, vi } from 'vitest'
-import { defaultStorePath, sqliteUrlToPath } from '../../src/cli/stores/sqlite/url.js'
+import { localStorePath, sqliteUrlToPath } from '../../src/cli/stores/sqlite/url.js'
 import { waitUntil } from '../servers/waiting.js'
 import { createWorkspace, preload } from './harness.js'
 
@@ -35,9 +35,9 @@ it.each(['bun', 'deno'])('on %s, run exits with 70 and names Node', async (runti
 it.each([
   ['darwin', 'Library/Application Support'],
   ['win32', 'AppData/Local'],
-] as const)('on %s, the default store is in %s', (platform, folder) => {
+] as const)('on %s, the local store is in %s', (platform, folder) => {
   const spy = vi.spyOn(process, 'platform', 'get').mockReturnValue(platform)
-  const path = defaultStorePath({})
+  const path = localStorePath({})
   spy.mockRestore()
 
   expect(path).toBe(join(homedir(), folder, 'holdfast/leases.db'))
@@ -45,10 +45,9 @@ it.each([
 
 it('a user without a home directory is asked to choose a store', async () => {
   const workspace = createWorkspace()
-  delete workspace.env.HOLDFAST_STORE
   preload(workspace, "require('node:os').homedir = () => { throw new Error('ENOENT') }")
 
-  expect(await workspace.holdfast('ls')).toMatchObject({
+  expect(await workspace.holdfast('ls', '--store', 'local')).toMatchObject({
     code: 69,
     stderr: 'holdfast: this user has no home directory for leases: choose a store with --store or HOLDFAST_STORE\n',
   })

@@ -164,13 +164,15 @@ describe.concurrent('with a full stderr', () => {
     await waitUntil('the command is killed', () => !isProcessAlive(commandPid))
   })
 
-  // Without HOLDFAST_STORE, holdfast logs the default file, so it writes to the full pipe before it starts COMMAND.
+  // holdfast warns about this URL, so it writes to the full pipe before it starts COMMAND.
+  const SET_DOUBTFUL_URL = 'HOLDFAST_STORE="file:$PWD/leases.db?unknown=1";'
+
   it.for([
-    ['blocking', 'unset HOLDFAST_STORE;'],
+    ['blocking', SET_DOUBTFUL_URL],
     [
       'non-blocking',
       // A Node process makes the pipe non-blocking, and is killed before it can restore the flag.
-      `unset HOLDFAST_STORE; (${NODE} -e 'process.stdout; process.kill(process.pid, "SIGKILL")' >&3; :) 3>&2 2>/dev/null;`,
+      `${SET_DOUBTFUL_URL} (${NODE} -e 'process.stdout; process.kill(process.pid, "SIGKILL")' >&3; :) 3>&2 2>/dev/null;`,
     ],
   ])(
     'a revoke still stops COMMAND, and no message is lost (%s pipe)',
@@ -178,12 +180,11 @@ describe.concurrent('with a full stderr', () => {
       const { workspace, run, commandPid, readUntil } = await startWithFullStderr(onTestFinished, SHORT_TTL.join(' '), {
         prefix,
       })
-      workspace.env.HOLDFAST_STORE = undefined
 
       await workspace.holdfast('revoke', 'k')
 
       await waitUntil('the command is killed', () => !isProcessAlive(commandPid))
-      await readUntil('using sqlite:')
+      await readUntil('ignores the parameter')
       await readUntil('COMMAND was terminated')
       expect((await run.exited).code).toBe(79)
     },

@@ -196,22 +196,22 @@ describe('store URLs', () => {
     expect((error as Error).message).not.toContain('secret')
   })
 
-  it("the default store is in the user's home directory, even if HOME is empty", () => {
+  it("the local store is in the user's home directory, even if HOME is empty", () => {
     vi.stubEnv('HOME', '')
-    expect(sqliteUrlToPath(chooseStore(undefined, {}).url)).toMatch(userInfo().homedir)
+    expect(sqliteUrlToPath(chooseStore('local', {}).url)).toMatch(userInfo().homedir)
     vi.unstubAllEnvs()
   })
 
-  it('the URL of the default store survives special characters in its path', () => {
-    const { url, isDefault } = chooseStore(undefined, { XDG_STATE_HOME: '/odd %23 #?/x' })
+  it('the URL of the local store survives special characters in its path', () => {
+    const { url, isLocal } = chooseStore('local', { XDG_STATE_HOME: '/odd %23 #?/x' })
 
-    expect(isDefault).toBe(true)
+    expect(isLocal).toBe(true)
     if (process.platform === 'linux') expect(sqliteUrlToPath(url)).toBe('/odd %23 #?/x/holdfast/leases.db')
   })
 
-  it('HOLDFAST_STORE replaces the default store, and --store overrides HOLDFAST_STORE', () => {
-    expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:a', isDefault: false })
-    expect(chooseStore('sqlite:b', { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:b', isDefault: false })
+  it('HOLDFAST_STORE names the store, and --store overrides HOLDFAST_STORE', () => {
+    expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:a' })
+    expect(chooseStore('sqlite:b', { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:b' })
   })
 
   it('trailing whitespace in HOLDFAST_STORE is ignored', () => {

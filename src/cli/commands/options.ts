@@ -15,7 +15,7 @@ export interface StoreOptions {
   store?: string
 }
 
-const STORE_HELP = 'the store, such as postgres://host/database (default: see holdfast --help)'
+const STORE_HELP = 'the store, such as postgres://host/database or local (default: HOLDFAST_STORE)'
 
 export const addStoreOption = (command: Command): Command => command.option('--store <url>', STORE_HELP)
 

@@ -49,7 +49,7 @@ async function start(clientName: string, clientSetup: ClientSetup): Promise<Repl
   const store =
     clientSetup.storeUrl === null
       ? remoteStore(callDatabase, connection.socket, await callDatabase<StoreCapabilities>('capabilities'))
-      : (await connect({ url: clientSetup.storeUrl, isDefault: false })).store
+      : (await connect({ url: clientSetup.storeUrl })).store
 
   const { ttlMs } = clientSetup
   // The default call timeout is a fraction of the ttl, and the demo's ttl is short. A distant store or a first

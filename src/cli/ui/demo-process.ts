@@ -11,7 +11,7 @@ for (const script of scripts) addClientSearchPath(script)
 process.on('disconnect', () => process.exit())
 process.removeAllListeners('warning') // The demo causes failures on purpose, and the dashboard shows them.
 
-const { store } = await connect({ url, isDefault: false })
+const { store } = await connect({ url })
 const leases = createLeases({ store, holder: `${name}:${process.pid}`, ttlMs: 3_000, callTimeoutMs: 1_000 })
 
 const workFor = (ms: number) => (lease: Lease) => sleep(systemClock, ms, { signal: lease.signal })

@@ -39,8 +39,8 @@ describe('read-only commands change nothing', () => {
     ])
   })
 
-  it('in the home directory, where the default store would be', async () => {
-    const workspace = createWorkspaceOn('')
+  it('in the home directory, where the local store would be', async () => {
+    const workspace = createWorkspaceOn('local')
 
     expect((await runCliInProcess(workspace, 'ls')).code).toBe(0)
     expect((await runCliInProcess(workspace, 'doctor')).code).toBe(0)

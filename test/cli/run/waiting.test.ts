@@ -38,7 +38,6 @@ it('on a terminal without cursor control, a waiting run prints one plain line', 
 
 it('--quiet prints nothing for a skipped or waiting run, keeps exit code 75, and still prints errors', async () => {
   const workspace = createWorkspace()
-  delete workspace.env.HOLDFAST_STORE // without --quiet, the CLI would print the path of the default store
   await startHolder(workspace, 'k')
 
   const skipped = await workspace.holdfast('run', 'k', '--wait', '0s', '--quiet', '--', 'true')
