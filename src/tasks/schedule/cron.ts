@@ -5,12 +5,7 @@ import { BoundedMap } from '../../core/bounded-map.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'
 import { checkOptions } from '../../core/options.js'
-import {
-  findDialectAmbiguity,
-  findInvisibleCharProblem,
-  findLikelyMistakes,
-  findSyntaxProblem,
-} from './cron-pattern.js'
+import { findDialectAmbiguity, findInvisibleCharProblem, findLikelyMistake, findSyntaxProblem } from './cron-pattern.js'
 import { nextCronTime } from './cron-search.js'
 import { type CronSchedule, createNextTimeFn, type NextTimeFn, type Schedule, type Timetable } from './times.js'
 import { isTimezone } from './zones.js'
@@ -31,7 +26,7 @@ export const isCron = (when: Schedule): when is string | CronSchedule =>
 
 export interface CompiledCron extends ParsedCron {
   readonly next: NextTimeFn
-  readonly likelyMistakes: readonly string[]
+  readonly likelyMistake: string | undefined
 }
 
 const compiledCronCache = new BoundedMap<CompiledCron>(CACHED_PATTERNS_MAX)
@@ -44,23 +39,19 @@ export function compileCron(when: string | CronSchedule): CompiledCron {
     pattern,
     timezone,
     next: createNextTimeFn(createCronTimetable(parseCron(when))),
-    likelyMistakes: findLikelyMistakes(pattern),
+    likelyMistake: findLikelyMistake(pattern),
   }))
 }
 
 export function parseCron(when: string | CronSchedule): ParsedCron {
-  const parsed = parseCronSyntax(when)
-  const problem = findDialectAmbiguity(parsed.pattern)
-  if (problem !== undefined) throw new InvalidArgumentError('cron', parsed.pattern, `is ambiguous: ${problem}`)
-  return parsed
-}
-
-export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   const parsed = splitCron(when)
   checkTimezone(parsed.timezone)
   const problem = findSyntaxProblem(parsed.pattern)
   if (problem !== undefined)
     throw new InvalidArgumentError('cron', typeof when === 'string' ? when : when.cron, problem)
+
+  const ambiguity = findDialectAmbiguity(parsed.pattern)
+  if (ambiguity !== undefined) throw new InvalidArgumentError('cron', parsed.pattern, `is ambiguous: ${ambiguity}`)
   return parsed
 }
 
@@ -87,7 +78,7 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
  * Builds a memoized `nextRun` for a valid pattern. If a search from 1:00 found 3:00, then 3:00 is also the result for
  * every time in between, so each result is cached with that span.
  */
-export function createCronTimetable({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
+export function createCronTimetable({ pattern, timezone }: ParsedCron): Timetable {
   let cachedSpans: { readonly fromMs: number; readonly nextMs: number }[] = []
   const nextRun = (after: Date): Date | null => {
     const afterMs = after.getTime()
@@ -100,7 +91,7 @@ export function createCronTimetable({ pattern, timezone }: ParsedCron): Timetabl
       )
     return nextMs === Number.POSITIVE_INFINITY ? null : new Date(nextMs)
   }
-  return { pattern, timezone, nextRun }
+  return { nextRun }
 }
 
 export interface CronerInstance extends Partial<Timetable> {

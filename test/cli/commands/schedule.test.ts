@@ -159,16 +159,6 @@ it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
   expect(job.stdout()).toContain('T21:45:00.000Z')
 })
 
-it.each([
-  ['* 2 * 3 0L', 'warning: no date matches the pattern in Europe/Berlin'],
-  ['0 * /2 1 1 *', 'is ambiguous: the space in "* /2"'],
-])('the CRON pattern "%s" causes a warning', async (cron, warning) => {
-  const job = createWorkspace().start('schedule', 'k', cron, '--timezone', 'Europe/Berlin', '--', 'true')
-  await waitUntil('a line is printed', () => job.stderr().includes('\n'))
-
-  expect(job.stderr()).toContain(warning)
-})
-
 it('--every is aligned to the Unix epoch, so the next run of 1d is at midnight UTC', async () => {
   const job = startOnTerminal(createWorkspace(), 'schedule k --every 1d -- true')
   await waitUntil('the next run is printed', () => job.stdout().includes('\n'))
@@ -237,6 +227,11 @@ it.each<[string[], RegExp]>([
   [['k', '0 0 * * 1#9'], /CRON "0 0 \* \* 1#9" is invalid: the weekday/],
   [['k', '0/15 * * * ? *'], /is ambiguous: AWS/],
   [['k', 'CRON_TZ=UTC 0 12 * * ? *'], /is ambiguous: AWS/],
+  [['k', '0 0 */2 * 1'], /is ambiguous: crontab requires both/],
+  [['k', '0 9 1-7 * MON'], /CRON "0 9 1-7 \* MON" is probably a mistake: .* Put \+ before the weekday/],
+  [['k', '0 * /2 1 1 *'], /is probably a mistake: the space in "\* \/2"/],
+  [['k', '* 2 * 3 0L', '--timezone', 'Europe/Berlin'], /no date matches the pattern in Europe\/Berlin/],
+  [['k', '@daily', '--timezone', 'BST'], /--timezone is probably a mistake: .* Asia\/Dhaka/],
   [['k', '@daily', '--every', '1h'], /either CRON or --every/],
   [['k', '@daily', '--timezone', 'Berlin'], /--timezone must be a name such as Europe\/Berlin/],
   [['k', '@daily', '--timezone', ''], /--timezone is empty/],

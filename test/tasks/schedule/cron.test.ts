@@ -1,4 +1,4 @@
-// Cron patterns: the times that they produce, the caching of those times, and the errors and warnings for patterns
+// Cron patterns: the times that they produce, the caching of those times, and the errors for patterns
 // that would not do what their author expects.
 import { Cron } from 'croner'
 import { expect, it, onTestFinished, vi } from 'vitest'
@@ -18,11 +18,14 @@ function listUtcTimes(when: string | CronSchedule, from: string, hours: number):
   return times.map((time) => new Date(time).toISOString().slice(11, 16))
 }
 
-/** Calls `schedule`, and returns the problems that it reports with `schedule-misconfigured` events. */
-function problemsReportedFor(when: Schedule): string[] {
-  const cluster = new Cluster()
-  cluster.start().leases.schedule('report', when, () => {})
-  return cluster.events('schedule-misconfigured').map(({ problem }) => problem)
+/** Calls `schedule`, and returns the message of its error, if it throws. */
+function errorsFor(when: Schedule): string[] {
+  try {
+    new Cluster().start().leases.schedule('report', when, () => {})
+    return []
+  } catch (error) {
+    return [(error as Error).message]
+  }
 }
 
 it.each([
@@ -203,8 +206,8 @@ it.each<[Schedule, RegExp[]]>([
   [{ cron: '0 9 * * *', timezone: 'EST' }, [/EST stands for/]],
   [{ cron: '0 9 * * *', timezone: 'CET' }, []],
   [{ cron: '0 9 * * *', timezone: 'utc' }, []],
-])('schedule reports a misleading zone abbreviation, with the zone that it stands for (%#)', (when, problems) => {
-  expect(problemsReportedFor(when)).toEqual(problems.map((problem) => expect.stringMatching(problem)))
+])('schedule rejects a misleading zone abbreviation, and names the zone that it stands for (%#)', (when, problems) => {
+  expect(errorsFor(when)).toEqual(problems.map((problem) => expect.stringMatching(problem)))
 })
 
 // A pattern with both a day and a weekday matches if either does. Its author probably wanted both to match if the days
@@ -224,22 +227,19 @@ it.each<[Schedule, boolean]>([
   ['0 0 12 1-7 * ?', false],
   ['0 12 1-7 * *', false],
   ['0 12 1,15 * MON', false],
+  ['0 12 1-6,7 * MON', false],
   ['0 12 1-10 * MON', false],
   ['0 12 L * MON', false],
   ['0 12 1-31 * 0-6', false],
-])('schedule suggests + only if both the day and the weekday seem meant to match (%#)', (when, isReported) => {
-  const advice = expect.stringMatching(/^Spring .* Put \+ before the weekday$/)
+])('schedule suggests + only if both the day and the weekday seem meant to match (%#)', (when, isRejected) => {
+  const advice = expect.stringMatching(/is probably a mistake: Spring .* Put \+ before the weekday. If you mean/)
 
-  expect(problemsReportedFor(when)).toEqual(isReported ? [advice] : [])
+  expect(errorsFor(when)).toEqual(isRejected ? [advice] : [])
 })
 
-it('despite that warning, a pattern without + matches on its days or on its weekday', () => {
+it('the suggested spelling 1-6,7 matches on its days or on its weekday', () => {
   // These are 1 to 7 January, and Monday the 14th.
-  expect(listUtcTimes('0 12 1-7 * MON', '2030-01-01T00:00Z', 15 * 24)).toHaveLength(8)
-})
-
-it('despite its warning, BST means Bangladesh, six hours ahead of UTC', () => {
-  expect(listUtcTimes({ cron: '0 9 * * *', timezone: 'BST' }, '2030-07-01T00:00Z', 24)).toEqual(['03:00'])
+  expect(listUtcTimes('0 12 1-6,7 * MON', '2030-01-01T00:00Z', 15 * 24)).toHaveLength(8)
 })
 
 it.each([
@@ -251,8 +251,6 @@ it.each([
   ['0 12 * * ? *', {}, [/AWS/]],
   ['0 3 * * *', { maxRuns: 1 }, [/paused and maxRuns/]],
   ['0 3 * * *', { paused: true }, [/paused and maxRuns/]],
-])('schedule accepts a Cron instance for %s with %j, and reports the problems %s', (pattern, options, problems) => {
-  const reported = problemsReportedFor(new Cron(pattern, options))
-
-  expect(reported).toEqual(problems.map((problem) => expect.stringMatching(problem)))
+])('for a Cron instance of %s with %j, schedule throws the errors %s', (pattern, options, problems) => {
+  expect(errorsFor(new Cron(pattern, options))).toEqual(problems.map((problem) => expect.stringMatching(problem)))
 })

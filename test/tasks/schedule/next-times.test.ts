@@ -64,35 +64,28 @@ it.each([
   { after: '2026-01-01' },
   { after: new Date(Number.NaN) },
   { cout: 3 }, // misspelled
-  { strict: 'yes' },
 ])('nextTimes rejects the options %j', (options) =>
-  expect(() => nextTimes('@daily', options as never)).toThrow(/^(count|after|cout|strict) /),
+  expect(() => nextTimes('@daily', options as never)).toThrow(/^(count|after|cout) /),
 )
 
 it('nextTimes rejects a misspelled column, and suggests the right name', () => {
   expect(() => nextTimes({ everyMs: MINUTE, startAt: after } as never)).toThrow(/use startsAt/)
 })
 
-/** Calls `schedule`, and returns the problems that it reports with `schedule-misconfigured` events. */
-function problemsReportedFor(when: Schedule): string[] {
-  const cluster = new ObservedCluster()
-  cluster.start().leases.schedule('job', when, () => {})
-  return cluster.events('schedule-misconfigured').map(({ problem }) => problem)
-}
+const callSchedule = (when: Schedule) => new ObservedCluster().start().leases.schedule('job', when, () => {})
 
 it.each<[Schedule, string, RegExp]>([
   [{ cron: '0 9 * * *', timezone: 'BST' }, 'timezone', /Asia\/Dhaka/],
-  ['CRON_TZ=EST 0 9 * * *', 'timezone', /name of a place/],
+  ['CRON_TZ=EST 0 9 * * *', 'timezone', /stands for America\/Panama/],
   ['0 9 1-7 * MON', 'cron', /Put \+ before the weekday/],
   ['* /5 * * * *', 'cron', /the space in "\* \/5" makes six fields/],
   ['CRON_TZ=Asia/Tokyo 0 *\t /2 * * *', 'cron', /Remove the space, or write "\* \*\/2"/],
   [new Cron('0 3 * * *', { maxRuns: 1 }), 'when', /maxRuns/],
-])('if schedule warns about a likely mistake, nextTimes rejects it only with strict (%#)', (when, option, problem) => {
-  expect(problemsReportedFor(when)).toEqual([expect.stringMatching(problem)])
-  expect(nextTimes(when)).toHaveLength(1)
+])('schedule and nextTimes reject a likely mistake (%#)', (when, option, problem) => {
+  const error = expect.objectContaining({ code: 'INVALID_ARGUMENT', option, message: expect.stringMatching(problem) })
 
-  const error = { code: 'INVALID_ARGUMENT', option, message: expect.stringMatching(problem) }
-  expect(() => nextTimes(when, { strict: true })).toThrow(expect.objectContaining(error))
+  expect(() => callSchedule(when)).toThrow(error)
+  expect(() => nextTimes(when)).toThrow(error)
 })
 
 it.each<Schedule>([
@@ -102,26 +95,23 @@ it.each<Schedule>([
   '* */5 * * * *',
   '* * * * * *',
   'TZ=CET @daily',
+  'TZ=JST @daily',
   MINUTE,
-])('schedule does not warn about %j, and nextTimes accepts it with strict', (when) => {
-  expect(problemsReportedFor(when)).toEqual([])
+])('schedule and nextTimes accept %j, also with the deprecated strict', (when) => {
+  expect(() => callSchedule(when)).not.toThrow()
   expect(nextTimes(when, { after, strict: true })).toEqual(nextTimes(when, { after }))
 })
 
-it('with strict, nextTimes ignores the time zone of an interval', () => {
-  expect(nextTimes({ everyMs: MINUTE, timezone: 'BST' }, { strict: true })).toHaveLength(1)
+it('nextTimes ignores the time zone of an interval', () => {
+  expect(nextTimes({ everyMs: MINUTE, timezone: 'BST' })).toHaveLength(1)
 })
 
-it('with strict, nextTimes rejects a UTC offset as the time zone, on every version of Node', () => {
-  expect(() => nextTimes({ cron: '@daily', timezone: '+02:00' }, { strict: true })).toThrow(/^timezone /)
-})
-
-it('nextTimes rejects a pattern that never matches in its time zone, and schedule warns about it', () => {
+it('schedule and nextTimes reject a pattern that never matches in its time zone', () => {
   // Berlin skips the hour from 02:00 on the last Sunday of March.
   const when = { cron: '* * 2 * 3 0L', timezone: 'Europe/Berlin' }
 
   expect(() => nextTimes(when)).toThrow(/^cron is invalid: no date matches the pattern in Europe\/Berlin/)
-  expect(problemsReportedFor(when)).toEqual([expect.stringMatching(/daylight saving skips all its times/)])
+  expect(() => callSchedule(when)).toThrow(/daylight saving skips all its times/)
 })
 
 it('nextTimes returns no times after the year 9999, and does not reject the pattern for that', () => {

@@ -393,15 +393,24 @@ it('without maxHoldMs, a process starts no other run while a run that has lost i
   expect(cluster.events('work-overdue')).toHaveLength(1)
 })
 
-it('a second schedule with the same name in one client is reported, unless the first was stopped', async () => {
+it('a second schedule with the same name in one client is rejected, and the first one keeps running', async () => {
   const node = cluster.start()
-  await cluster.advanceUntilSettled(startWorker(workFor(1), {}, node).task.stop())
+  startWorker(workFor(1), {}, node)
+
+  expect(() => startWorker(workFor(1), {}, node)).toThrow('name is taken by another schedule of this client')
+
+  await advanceToMinute(3.5)
+  expect(starts.map(({ minute }) => minute)).toEqual([1, 2, 3])
+})
+
+it('a name can be used again directly after a stop() that is not awaited', async () => {
+  const node = cluster.start()
+  void startWorker(workFor(1), {}, node).task.stop()
 
   startWorker(workFor(1), {}, node)
-  expect(cluster.events('schedule-misconfigured')).toEqual([])
 
-  startWorker(workFor(1), {}, node)
-  expect(cluster.events('schedule-misconfigured')).toMatchObject([{ key: 'report' }])
+  await advanceToMinute(2.5)
+  expect(starts.map(({ minute }) => minute)).toEqual([1, 2])
 })
 
 it('if writing its progress record fails with a permanent error, a job does not run and reports the error', async () => {

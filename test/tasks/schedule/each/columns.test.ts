@@ -189,7 +189,7 @@ describe('a startsAt column', () => {
 })
 
 describe('a misspelled column', () => {
-  // Each row is due at 00:04 if its misspelled column is ignored, and at another time otherwise.
+  // Each row that has a timing would be due at 00:04 if its misspelled column were ignored.
   it.each([
     ['timeZone', { cron: '4 * * * *', timeZone: 'Asia/Kolkata' }, 'timezone'],
     ['time_zone', { cron: '4 * * * *', time_zone: 'Asia/Kolkata', timezone: null }, 'timezone'],
@@ -202,18 +202,6 @@ describe('a misspelled column', () => {
     ['CRON', { everyMs, CRON: HOURLY_AT_10 }, 'cron'],
     ['startsat', { everyMs, startsat: dateAtMinute(1) }, 'startsAt'],
     ['starts_at', { everyMs, starts_at: dateAtMinute(1) }, 'startsAt'],
-  ])('%s is reported once for the set, and its rows run without it', async (wrongName, columns, rightName) => {
-    cluster.list = () => [1, 2, 3].map((id) => ({ id, ...columns }))
-    cluster.startWorker()
-
-    await cluster.advanceTo(4.5 * MINUTE)
-
-    const problem = new RegExp(`column ${wrongName}, .* must be ${rightName}$`)
-    expect(cluster.warningEvents).toEqual([misconfiguredEvent('sync', problem)])
-    expect([1, 2, 3].map((id) => cluster.scheduledMinutes(id))).toEqual([[4], [4], [4]])
-  })
-
-  it.each([
     ['everyms', { cron: null, everyms: everyMs }, 'everyMs'],
     ['every_ms', { every_ms: everyMs }, 'everyMs'],
     ['Cron', { Cron: HOURLY_AT_10 }, 'cron'],
@@ -223,25 +211,22 @@ describe('a misspelled column', () => {
 
     await cluster.advanceTo(4.5 * MINUTE)
 
-    const problem = new RegExp(`^its list has the column ${wrongName}, .* must be ${rightName}$`)
+    const problem = new RegExp(`^its list has the column ${wrongName}: rename it to "${rightName}", or leave it out`)
     expect(cluster.runs).toEqual([])
-    expect(cluster.warningEvents).toEqual([misconfiguredEvent('sync', problem), misconfiguredEvent('sync:1', problem)])
-    expect(await cluster.readProblems()).toEqual([expect.stringContaining(`column ${wrongName},`)])
+    expect(cluster.warningEvents).toEqual([misconfiguredEvent('sync:1', problem)])
+    expect(await cluster.readProblems()).toEqual([expect.stringContaining(`column ${wrongName}:`)])
   })
 
-  it('ID is reported in addition to the missing id', async () => {
+  it('ID is given as the reason for the missing id', async () => {
     cluster.list = () => [{ ID: 1, cron: HOURLY_AT_10 }]
     cluster.startWorker()
 
     await cluster.advanceTo(SECOND)
 
-    expect(cluster.warningEvents).toEqual([
-      misconfiguredEvent('sync', /column ID, .* must be id$/),
-      misconfiguredEvent('sync', /^id must/),
-    ])
+    expect(cluster.warningEvents).toEqual([misconfiguredEvent('sync', /column ID: rename it to "id"/)])
   })
 
-  it("is found among the getters of a row's class, and a getter that throws does not stop the row", async () => {
+  it("is found among the getters of a row's class, and a getter that throws does not fail the list", async () => {
     class OrmModel {
       readonly id = 1
       readonly cron = '4 * * * *'
@@ -257,8 +242,8 @@ describe('a misspelled column', () => {
 
     await cluster.advanceTo(4.5 * MINUTE)
 
-    expect(cluster.scheduledMinutes(1)).toEqual([4])
-    expect(cluster.warningEvents).toEqual([misconfiguredEvent('sync', /column timeZone,/)])
+    expect(cluster.scheduledMinutes(1)).toEqual([])
+    expect(cluster.warningEvents).toEqual([misconfiguredEvent('sync:1', /column timeZone:/)])
   })
 
   it('is not reported if it is null, is accompanied by the right column, or would be ignored anyway', async () => {
@@ -280,6 +265,23 @@ describe('a misspelled column', () => {
 
     expect(cluster.warningEvents).toEqual([])
   })
+})
+
+it.each([
+  [{ cron: '4 * 1-7 * THU' }, /Put \+ before the weekday/],
+  [{ cron: '4 * * * *', timezone: 'BST' }, /stands for Asia\/Dhaka/],
+])('the likely mistake %j makes only its own row invalid', async (columns, problem) => {
+  cluster.rows = [
+    { id: 1, ...columns },
+    { id: 2, cron: '4 * * * *' },
+  ]
+  cluster.startWorker()
+
+  await cluster.advanceTo(5 * MINUTE)
+
+  expect(cluster.runs).toMatchObject([{ id: 2 }])
+  expect(cluster.warningEvents).toEqual([misconfiguredEvent('sync:1', problem)])
+  expect(await cluster.readProblems()).toEqual([expect.stringMatching(/^List broken/)])
 })
 
 it("a row's time zone is trimmed, and an empty one is reported with the advice to use null", async () => {
