@@ -2,7 +2,7 @@
 // virtual.
 import { expect, it } from 'vitest'
 import { captureWarnings } from '../../../core/capture-warnings.js'
-import { MINUTE, SECOND } from '../../health/observed-cluster.js'
+import { MINUTE } from '../../health/observed-cluster.js'
 import { HOURLY_AT_10, TenantCluster } from './tenant-cluster.js'
 
 const NO_LISTENER = { onEvent: undefined }
@@ -62,7 +62,7 @@ it.each([
   },
 )
 
-it('each time that a list becomes empty, one warning says when the records will be deleted', async () => {
+it('each time that a list becomes empty, one warning says how long the records are kept', async () => {
   const cluster = new TenantCluster()
   const warnings = watchWarnings('LIST_EMPTY')
 
@@ -76,13 +76,7 @@ it('each time that a list becomes empty, one warning says when the records will 
     await cluster.advance(MINUTE)
     cluster.rows = []
     await cluster.advanceUntilSettled(refresh())
-    expect(warnings()).toEqual(Array(round).fill(expect.stringMatching(/"sync" is empty, .* deleted in about 30 s/)))
-
-    // As announced, the records exist after 29 seconds, and are gone after 45.
-    await cluster.advance(29 * SECOND)
-    expect(await cluster.readScheduleDetails(1)).toBeDefined()
-    await cluster.advance(16 * SECOND)
-    expect(await cluster.readScheduleDetails(1)).toBeUndefined()
+    expect(warnings()).toEqual(Array(round).fill(expect.stringMatching(/"sync" is empty, .* kept for a week/)))
 
     await cluster.advance(3 * MINUTE)
     expect(warnings()).toHaveLength(round)
