@@ -6,14 +6,17 @@ export const EXIT = {
   ok: 0,
   /** `check`: there is a problem. */
   unhealthy: 1,
-  /** `revoke`: the key is not held. `run-now --retry`: no run has failed. Other commands: the key is unknown. */
+  /** `revoke`: the key is not held. `run-now`: there is nothing to retry or backfill. Otherwise: the key is unknown. */
   nothing: 1,
-  /** An invalid option, name or store URL. */
+  /** An invalid option, name or store URL, or no store at all. */
   usage: 64,
   /** The store cannot be reached, refuses, or does not answer. With `run`: the command was not started. */
   unavailable: 69,
   internal: 70,
-  /** `run`: the key was still held when the wait ended. The command was not started. `forget`: the name is in use. */
+  /**
+   * `run`: the key was still held when the wait ended. The command was not started. `forget`: the name is in use.
+   * `run-now`: another request is pending.
+   */
   held: 75,
   /** `doctor`: at least one finding is a problem. */
   problem: 78,

@@ -43,7 +43,8 @@ it('check, ls and show report a failing job, and pause, run-now and resume act o
   expect(await runCliInProcess(workspace, 'pause', 'job')).toMatchObject({ code: 0, stdout: 'job is paused\n' })
   expect(await runCliInProcess(workspace, 'check')).toMatchObject({ code: 0, stdout: 'no problems, 1 task seen\n' })
 
-  expect((await runCliInProcess(workspace, 'run-now', 'job')).code).toBe(0)
+  // The pending request serves the second one too.
+  for (const _ of [1, 2]) expect((await runCliInProcess(workspace, 'run-now', 'job')).code).toBe(0)
   const { stdout } = await runCliInProcess(workspace, 'show', 'job')
   expect(stdout).toContain('schedule     * * * * * * (UTC)\n')
   expect(stdout).toMatch(/^next run +paused for \d+ \w+; a requested run has waited/m)
@@ -94,7 +95,7 @@ it('run-now --retry repeats the failed run for its scheduled time, or says that 
   expect(await retry()).toMatchObject({ code: 1, stderr: expect.stringContaining('"job" has nothing to retry') })
 })
 
-it('run-now --scheduled-for backfills a run, says if a request is pending, and rejects invalid times', async () => {
+it('run-now --scheduled-for backfills a run, and refuses a second request, a repeat and invalid times', async () => {
   const workspace = createWorkspace()
   const startWorker = () =>
     workspace.start('schedule', "a's job", ON_LEAP_DAYS, '--', 'sh', '-c', 'echo $HOLDFAST_SCHEDULED_FOR >> runs')
@@ -120,9 +121,10 @@ it('run-now --scheduled-for backfills a run, says if a request is pending, and r
   expect((await requestRun('2024-02-29T01:00+01:00')).stdout).toContain(
     `requested a run of a's job for ${scheduledFor};`,
   )
-  expect((await requestRun('2020-02-29T00:00Z')).stdout).toContain(
-    `job for ${scheduledFor} is already pending, so no run`,
-  )
+  const pendingText = expect.stringContaining(`job for ${scheduledFor} is already pending, so no run`)
+  expect(await requestRun(scheduledFor)).toMatchObject({ code: 0, stdout: pendingText })
+  expect(await requestRun('2020-02-29T00:00Z')).toMatchObject({ code: 75, stderr: pendingText })
+  expect(await runCliInProcess(workspace, 'run-now', "a's job")).toMatchObject({ code: 75, stderr: pendingText })
 
   startWorker()
   await waitUntil('the requested run has started', () => workspace.lines('runs').length > 0)
@@ -131,7 +133,9 @@ it('run-now --scheduled-for backfills a run, says if a request is pending, and r
   await waitUntil('the run is recorded', async () =>
     /\(retry\) +ok/.test((await runCliInProcess(workspace, 'show', "a's job")).stdout),
   )
-  expect((await requestRun(scheduledFor)).stdout).toContain(
+  expect(await requestRun(scheduledFor)).toMatchObject({ code: 1, stderr: expect.stringContaining('add --repeat') })
+  expect(await runCliInProcess(workspace, 'run-now', "a's job", '--repeat')).toMatchObject(usageError('--repeat needs'))
+  expect((await requestRun(scheduledFor, '--repeat')).stdout).toContain(
     `${scheduledFor}, which has already succeeded and will run again`,
   )
 })
