@@ -2,7 +2,13 @@
 import type { Clock } from '../core/clock.js'
 import { warn } from '../core/warnings.js'
 
-const SIGNALS = ['SIGINT', 'SIGTERM'] as const
+/** `exitCode` is what a shell reports for a process that the signal has killed: 128 plus the signal's number. */
+const SIGNALS = [
+  { name: 'SIGINT', exitCode: 130 },
+  { name: 'SIGTERM', exitCode: 143 },
+] as const
+
+export type Signal = (typeof SIGNALS)[number]
 
 /** Kept on the process under a global symbol, because hot reloads and test runners load the library again. */
 const REGISTRATION: unique symbol = Symbol.for('holdfast.shutdownOnSignals')
@@ -22,7 +28,7 @@ export interface NodeProcess {
 }
 
 export interface SignalHandler {
-  start(hasOtherListener: boolean): unknown
+  start(signal: Signal, hasOtherListener: boolean): unknown
   /** Called when a later handler replaces this one. */
   discard(): void
 }
@@ -35,19 +41,19 @@ export function handleSignals(process: NodeProcess, clock: Clock, handler: Signa
   const registration: Registration = {
     hasStarted: false,
     remove() {
-      for (const { signal, listener } of listeners) process.removeListener(signal, listener)
+      for (const { signal, listener } of listeners) process.removeListener(signal.name, listener)
       handler.discard()
     },
   }
 
-  function onSignal(signal: string): void {
+  function onSignal(signal: Signal): void {
     if (registration.hasStarted) return // one signal can arrive twice, for example through npm
     registration.hasStarted = true
-    handler.start(process.listenerCount(signal) > 1)
+    handler.start(signal, process.listenerCount(signal.name) > 1)
   }
 
   // Run first, because `listenerCount` would miss another listener that was added with `once` and has already run.
-  for (const { signal, listener } of listeners) process.prependListener(signal, listener)
+  for (const { signal, listener } of listeners) process.prependListener(signal.name, listener)
   process[REGISTRATION] = registration
 
   if (previousRegistration === undefined) return
