@@ -227,6 +227,7 @@ it.each<[string[], RegExp]>([
   [['k', '0 0 * * 1#9'], /CRON "0 0 \* \* 1#9" is invalid: the weekday/],
   [['k', '0/15 * * * ? *'], /is ambiguous: AWS/],
   [['k', 'CRON_TZ=UTC 0 12 * * ? *'], /is ambiguous: AWS/],
+  [['k', '0 12 * * ? *'], /is ambiguous: AWS/],
   [['k', '0 0 */2 * 1'], /is ambiguous: crontab requires both/],
   [['k', '0 9 1-7 * MON'], /CRON "0 9 1-7 \* MON" is probably a mistake: .* Put \+ before the weekday/],
   [['k', '0 * /2 1 1 *'], /is probably a mistake: the space in "\* \/2"/],

@@ -3,7 +3,7 @@
 import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { waitUntil } from '../../servers/waiting.js'
-import { createWorkspace, startOnTerminal, type Workspace } from '../harness.js'
+import { createWorkspace, type Workspace } from '../harness.js'
 import { runCliInProcess } from '../in-process.js'
 
 /** Logs its start, and then runs until the test creates the file `go`. */
@@ -129,12 +129,4 @@ it("schedule prints the library's warning about an abandoned run only once", asy
   await expect
     .poll(() => scheduler.stderr().match(/was abandoned.*\[HOLDFAST_RUN_GIVEN_UP\]/g), { timeout: 30_000 })
     .toHaveLength(1)
-})
-
-it('schedule accepts a cron pattern that AWS reads differently, and warns about it', async () => {
-  // On a terminal, the CLI prints the time of the next run when the schedule starts.
-  const scheduler = startOnTerminal(createWorkspace(), "schedule k '0 12 * * ? *' -- true")
-
-  await waitUntil('the schedule has started', () => scheduler.stdout().includes('the next run is at'))
-  expect(scheduler.stdout()).toMatch(/warning: .* is ambiguous: AWS/)
 })
