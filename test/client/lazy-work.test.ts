@@ -3,7 +3,9 @@
 import { PassThrough, Readable, Writable } from 'node:stream'
 import { describe, expect, it } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
+import { once } from '../../src/idempotency/index.js'
 import type { LeaseClient } from '../../src/index.js'
+import { memoryRecords } from '../../src/stores/memory/index.js'
 import { Cluster } from '../tasks/cluster.js'
 
 const REFUSAL = /must not be a generator, a stream or an observable/
@@ -68,4 +70,12 @@ it('a scheduled job that returns a generator fails', async () => {
   await cluster.advance(90_000)
 
   expect(cluster.events('work-failed')).toMatchObject([{ cause: { message: expect.stringMatching(REFUSAL) } }])
+})
+
+it('once rejects work that returns a generator, and frees its key', async () => {
+  const [records, options] = [memoryRecords(), { key: 'k', fingerprint: 'f' }]
+
+  await expect(once(records, options, generateAsync as () => never)).rejects.toThrow(REFUSAL)
+
+  expect(await once(records, options, () => 'ran')).toBe('ran')
 })
