@@ -2,7 +2,7 @@
 // uncached, and an event gives the path to the unsupported part.
 import { runInNewContext } from 'node:vm'
 import fc from 'fast-check'
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { decodeValue, encodeValue } from '../../../src/cache/backend/codec.js'
 import { createCache, NotCacheableError } from '../../../src/cache/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
@@ -144,6 +144,35 @@ it('instances of the classes in the types option are cached at any depth, also i
 it('encoding rejects a subclass of a registered class, and decoding rejects a class that is not registered', () => {
   expect(() => encodeValue(new (class Special extends Order {})([]), undefined, types)).toThrow('instance of Special')
   expect(() => decodeValue(encodeValue(new Order([]), undefined, types))).toThrow('class Order')
+})
+
+it('encoding stops at the size limit, so a huge value is returned uncached', async () => {
+  let reads = 0
+  const text = 'x'.repeat(2 ** 20)
+  const sharedObject = Object.defineProperty({}, 'text', { enumerable: true, get: () => ++reads && text })
+  const rows = new Array(1_000).fill(sharedObject)
+  const cache = openCache()
+
+  const result = await cache.namespace('reports', { load: () => rows }).get(1)
+
+  expect(result === rows).toBe(true)
+  expect(reads).toBe(16)
+  expect(cache.eventTypes()).toEqual(['not-cacheable'])
+})
+
+it('a buffer above the size limit is not converted to base64', () => {
+  const buffer = Buffer.alloc(2 ** 24 + 1)
+  const convert = vi.spyOn(buffer, 'toString')
+
+  expect(() => encodeValue(buffer)).toThrow(NotCacheableError)
+  expect(convert).not.toHaveBeenCalled()
+})
+
+it('a value of exactly 16 MiB is encoded', () => {
+  const wrap = (text: string) => ({ rows: [1, { text }, []], empty: {} })
+  const value = wrap('x'.repeat(2 ** 24 - JSON.stringify(wrap('')).length))
+
+  expect(encodeValue(value).length).toBe(2 ** 24)
 })
 
 it('a value of more than 1 MiB is cached, and reported in a large-value event', async () => {

@@ -82,6 +82,17 @@ it.each<[string, { verifyRate?: number }, CacheOptions, number]>([
   expect(Math.abs(checks - expectedChecks)).toBeLessThanOrEqual(expectedChecks * 0.3)
 })
 
+it('an entry is stale if its row has outgrown the size limit', async () => {
+  const { clock, cache, table, users } = setUp()
+  await users.get(1)
+
+  table.write(1, 'x'.repeat(2 ** 24))
+  await users.get(1)
+  await clock.advance(UNTIL_AFTER_SECOND_CHECK_MS)
+
+  expect(cache.eventTypes()).toEqual(['stale-entry'])
+})
+
 it('an entry that is invalidated late is not reported, and neither is the entry that replaces it', async () => {
   const { clock, cache, table, users, forgetInvalidation } = setUp()
   await forgetInvalidation()
