@@ -1,10 +1,13 @@
 // Contended locks and `once`, behind a proxy that swaps, drops and repeats replies. The TTLs are an hour, so nothing
 // expires, and only a foreign reply could cause a second holder or a second run. Set HOLDFAST_SEED for other faults.
+import { Redis } from 'ioredis'
 import { describe, it, type TestContext } from 'vitest'
+import type { CacheKey } from '../../../../src/cache/index.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { createLeases } from '../../../../src/index.js'
-import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
+import { type RedisClient, redisCacheStore, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { seededRandom } from '../../../../src/testing/random.js'
+import { LONG_TIMEOUT_MS, openCache } from '../../../cache/helpers.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { type ClientKind, clientKinds } from '../clients.js'
 import { HOUR_MS } from '../harness.js'
@@ -99,5 +102,59 @@ describe.concurrent.each(clientKinds)('with $name', (kind) => {
 
     test.expect(runKeys).toEqual([...new Set(runKeys)])
     test.expect(foreignResults).toEqual([])
+  })
+})
+
+describe('if a read gets the reply to another read', () => {
+  async function setUp(test: TestContext) {
+    const redis = new Redis((await startServer(test)).port, '127.0.0.1')
+    test.onTestFinished(() => redis.disconnect())
+    let keyToReadInstead: string | undefined
+    const client: RedisClient = {
+      status: 'ready',
+      options: {},
+      duplicate: () => redis.duplicate(),
+      call: (name, ...args) => redis.call(name, ...(name === 'mget' && keyToReadInstead ? [keyToReadInstead] : args)),
+    }
+    const cache = openCache({ store: redisCacheStore(client, { prefix: 'cache:' }) })
+    const define = (name: string) =>
+      cache.namespace(name, {
+        ttlMs: HOUR_MS,
+        loadTimeoutMs: LONG_TIMEOUT_MS,
+        load: (key: CacheKey) => ({ name, key }),
+      })
+    return { redis, define, replyWith: (name: string) => (keyToReadInstead = `cache:${name}`) }
+  }
+
+  it.for<[string, CacheKey]>([
+    ['users', 13],
+    ['users', 'a b'],
+    ['users', { id: 12 }],
+    ['orders', 12],
+    ['users1', 2],
+  ])('the namespace %s does not return it for the key %j', async ([name, key], test) => {
+    const { define, replyWith } = await setUp(test)
+    const namespace = define(name)
+    await define('users').get(12)
+    await namespace.get(key)
+    await namespace.get(key)
+    test.expect(namespace.stats.hits).toBe(1)
+
+    replyWith('{users:12}')
+
+    test.expect(await namespace.get(key)).toEqual({ name, key })
+  })
+
+  it('an entry of Holdfast 1.x, which has no hash of its name, is still a hit', async (test) => {
+    const { redis, define } = await setUp(test)
+    const users = define('users')
+    await users.get(12)
+    const text = (await redis.get('cache:{users:12}')) as string
+    test.expect(text).toMatch(/~\w+/)
+    await redis.set('cache:{users:12}', text.replace(/~\w+/, ''))
+
+    await users.get(12)
+
+    test.expect(users.stats.hits).toBe(1)
   })
 })

@@ -8,7 +8,8 @@ import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SHAPES_MAX } from '../../../../cache/b
 
 /**
  * An epoch is a cache generation: replacing it turns its entries into misses. A shape identifies the encoding of a
- * value. cache/backend/entry.ts writes and reads the same layout in the client.
+ * value. cache/backend/entry.ts writes and reads the same layout in the client. It can append `~` and a hash of the
+ * entry's name to `ttl`, which the scripts copy without reading it.
  */
 export const ENTRY_LAYOUT = String.raw`
 -- The text of an entry is a header line and the payload. Each field of the header ends with a space, the last with \n:
