@@ -1,5 +1,6 @@
-// `cache.waitForInvalidations()` in virtual time: what it waits for, and when it gives up.
-import { describe, expect, it } from 'vitest'
+// `cache.waitForInvalidations()` and a serverless function's writes, in virtual time: what they wait for, and when they
+// give up.
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type CacheBackend, StoreFullError } from '../../../src/cache/backend/contract.js'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import type { CacheOptions } from '../../../src/cache/index.js'
@@ -343,5 +344,85 @@ describe('during and after close', () => {
     await cache.close()
 
     expect(await timeWait()).toEqual({ result: true, waitedMs: 0 })
+  })
+})
+
+describe('a write whose invalidation is queued', () => {
+  function setUpOutage(variable?: string) {
+    onTestFinished(() => void vi.unstubAllEnvs())
+    for (const name of ['AWS_LAMBDA_FUNCTION_NAME', 'VERCEL', 'K_SERVICE'])
+      vi.stubEnv(name, name === variable ? 'set' : undefined)
+    const fixture = setUp()
+    const { clock, network } = fixture
+    network.beforeCall = refuse
+
+    async function measureMs(write: () => Promise<unknown>): Promise<number> {
+      const startedAtMs = clock.monoMs()
+      await clock.advanceUntil(write())
+      return clock.monoMs() - startedAtMs
+    }
+    const recoverAfter = (delayMs: number) => clock.setTimer(delayMs, () => (network.beforeCall = succeed))
+    return { ...fixture, measureMs, recoverAfter }
+  }
+
+  it.each([
+    ['AWS_LAMBDA_FUNCTION_NAME', 'update'],
+    ['VERCEL', 'invalidate'],
+    ['K_SERVICE', 'transaction'],
+  ] as const)('with %s, %s returns only when other instances see the write', async (variable, method) => {
+    const { clock, table, cache, rows, otherInstance, recoverAfter } = setUpOutage(variable)
+    await clock.advanceUntil(otherInstance.get(1))
+    table.write(1)
+    const writes = {
+      update: () => rows.update(1, succeed),
+      invalidate: () => rows.invalidate(1),
+      transaction: () => cache.transaction(() => rows.invalidate(1)),
+    }
+    recoverAfter(700)
+
+    await clock.advanceUntil(writes[method]())
+
+    expect(await clock.advanceUntil(versionOf(otherInstance.get(1)))).toBe(2)
+  })
+
+  it('does not wait on a server', async () => {
+    const { rows, measureMs } = setUpOutage()
+
+    expect(await measureMs(() => rows.update(1, succeed))).toBe(0)
+  })
+
+  it('waits for 1.5 seconds in a long outage, and then not again for 30 seconds', async () => {
+    const { clock, rows, measureMs } = setUpOutage('VERCEL')
+    const write = () => rows.update(1, succeed)
+    expect(await measureMs(write)).toBeCloseTo(1_500)
+
+    await clock.advance(29_000)
+    expect(await measureMs(write)).toBe(0)
+
+    await clock.advance(1_001)
+    expect(await measureMs(write)).toBeCloseTo(1_500)
+  })
+
+  it.each(['its own', 'another'])('waits only after the end of a transaction of %s cache', async (whose) => {
+    const { clock, cache, rows, measureMs } = setUpOutage('VERCEL')
+    const outerCache = whose === 'another' ? openCache({ clock }) : cache
+    const startedAtMs = clock.monoMs()
+    let committedAtMs = 0
+
+    const totalMs = await measureMs(() =>
+      outerCache.transaction(() => rows.update(1, succeed).then(() => (committedAtMs = clock.monoMs()))),
+    )
+
+    expect(committedAtMs).toBe(startedAtMs)
+    expect(totalMs).toBeCloseTo(1_500)
+  })
+
+  it('gives the store time to recover after it has rejected a strong write', async () => {
+    const { clock, strongRows, recoverAfter } = setUpOutage('VERCEL')
+    recoverAfter(700)
+
+    await expect(clock.advanceUntil(strongRows.update(1, succeed))).rejects.toThrow(StoreError)
+
+    expect(await clock.advanceUntil(strongRows.update(1, async () => 'written'))).toBe('written')
   })
 })
