@@ -1,7 +1,8 @@
-// A server that can evict Holdfast's keys gets no new leases, records or fenced writes. Running work can still finish.
+// A server that can evict Holdfast's keys gets no new leases, records, fenced writes or strong cache writes. Running
+// work can still finish.
 import { Redis } from 'ioredis'
 import { describe, it, type TestContext } from 'vitest'
-import { createCache } from '../../../../src/cache/index.js'
+import { type CacheEvent, createCache } from '../../../../src/cache/index.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import {
   type RedisClient,
@@ -85,6 +86,36 @@ describe.concurrent('on a server that evicts', () => {
     const client = connect(server, test, (info) => info.replace('volatile-lru', 'optimistic-volatile'))
 
     await expectRefusal(test, redisStore(client).acquire(makeAcquireRequest('k', 'a')), 'optimistic-volatile')
+  })
+
+  it('strong writes are refused until the policy is noeviction, while the rest of the cache works', async (test) => {
+    const server = await startEvictingServer(test)
+    const events: CacheEvent[] = []
+    const onEvent = (event: CacheEvent) => events.push(event)
+    await using cache = createCache({ store: redisCacheStore(connect(server, test)), storeTimeoutMs: HOUR_MS, onEvent })
+    const options = { ttlMs: HOUR_MS, loadTimeoutMs: HOUR_MS, load: () => 100 }
+    const accounts = cache.namespace('accounts', { ...options, consistency: 'strong' })
+    let writes = 0
+    const write = async () => ++writes
+    await accounts.get(1)
+
+    await expectRefusal(test, accounts.update(1, write))
+    test.expect(writes).toBe(0)
+
+    await accounts.get(1)
+    test.expect(accounts.stats.hits).toBe(1)
+    test.expect(await cache.namespace('prices', options).update(1, write)).toBe(1)
+
+    await setPolicy(server, 'noeviction')
+    test.expect(await accounts.update(1, write)).toBe(2)
+    test.expect(events).toEqual([])
+  })
+
+  it('allowEviction permits strong writes', async (test) => {
+    const store = redisCacheStore(connect(await startEvictingServer(test), test), { allowEviction: true })
+    await using cache = createCache({ store, storeTimeoutMs: HOUR_MS })
+
+    test.expect(await cache.namespace('accounts', { consistency: 'strong' }).update(1, async () => 'done')).toBe('done')
   })
 
   it('allowEviction permits leases, records and fenced writes', async (test) => {
