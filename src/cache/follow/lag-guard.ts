@@ -1,5 +1,6 @@
 // A cache without a shared store learns of other processes' writes only by following the database's changes. While a
-// `LogFollower` lags too far behind, entries may be stale, so this guard makes reads bypass the cache.
+// `LogFollower` lags too far behind, or after an iterable of changes has thrown, entries may be stale. So this guard
+// makes reads bypass the cache.
 //
 // Each read checks the lag against the clock. A timer would not be enough: when a frozen process resumes, reads could
 // run before the timer fires.
@@ -14,6 +15,8 @@ export class FollowerLagGuard {
   readonly #context: { readonly time: CacheTime; readonly events: EventDispatcher<CacheEvent> }
   /** Each follower, identified by its array of tables, has applied all changes committed before this time. */
   readonly #caughtUpToMs = new Map<readonly string[], number>()
+  /** The tables whose iterable has thrown, until they are followed again. */
+  readonly #tablesWithoutFeed = new Set<string>()
   /** Undefined if there is no follower. */
   #trustedUntilMs: number | undefined
   #hasReportedLag = false
@@ -26,7 +29,7 @@ export class FollowerLagGuard {
   isBehind(): boolean {
     if (this.#trustedUntilMs === undefined || this.#context.time.roughNow() < this.#trustedUntilMs) return false
 
-    if (!this.#hasReportedLag) {
+    if (!this.#hasReportedLag && this.#tablesWithoutFeed.size === 0) {
       this.#hasReportedLag = true
       const [slowestFollower] = [...this.#caughtUpToMs].sort(([, aMs], [, bMs]) => aMs - bMs)
       const [slowestTables = []] = slowestFollower ?? []
@@ -46,8 +49,18 @@ export class FollowerLagGuard {
     this.#updateTrustedUntil()
   }
 
+  onFeedFailed(tables: readonly string[]): void {
+    for (const table of tables) this.#tablesWithoutFeed.add(table)
+    this.#updateTrustedUntil()
+  }
+
+  onFollowed(tables: readonly string[]): void {
+    for (const table of tables) this.#tablesWithoutFeed.delete(table)
+    this.#updateTrustedUntil()
+  }
+
   #updateTrustedUntil(): void {
-    const times = [...this.#caughtUpToMs.values()]
+    const times = this.#tablesWithoutFeed.size > 0 ? [Number.NEGATIVE_INFINITY] : [...this.#caughtUpToMs.values()]
     this.#trustedUntilMs = times.length === 0 ? undefined : Math.min(...times) + LAG_MAX_MS
     if (this.#trustedUntilMs === undefined || this.#context.time.now() < this.#trustedUntilMs)
       this.#hasReportedLag = false

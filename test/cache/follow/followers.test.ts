@@ -257,6 +257,61 @@ describe('following an iterable', () => {
     expect(Math.round(follower.lagMs)).toBe(3_000)
   })
 
+  it.each(['read-after-write', 'eventual'] as const)(
+    'with %s, an in-memory cache is bypassed from the failure of its iterable until its tables are followed again',
+    async (consistency) => {
+      const cache = openCache({ clock: new VirtualClock() })
+      const table = new Table()
+      const users = cache.namespace('users', { consistency, load: table.load })
+      const handlers = { users: (row: ChangedRow) => users.invalidate(row.id) }
+      await users.getMany([1, 2])
+
+      const follower = await cache.follow(createFailingStream(), handlers)
+      await expect(follower.done).rejects.toThrow('disconnected')
+      await follower.close()
+      await cache.follow(streamOf(), { orders: () => {} })
+
+      table.write(2)
+      for (const version of [2, 3]) {
+        table.write(1)
+        expect(await versionOf(users.get(1))).toBe(version)
+      }
+
+      await cache.follow(streamOf(), handlers)
+      const loadsBefore = table.loads
+      expect(await versionOf(users.get(2))).toBe(2)
+      expect(await versionOf(users.get(2))).toBe(2)
+      expect(table.loads - loadsBefore).toBe(1)
+      expect(cache.eventTypes()).toEqual(['follow-failed'])
+    },
+  )
+
+  it('an in-memory cache keeps its hits if an iterable throws after it has been replaced', async () => {
+    const cache = openCache({ clock: new VirtualClock() })
+    const users = cache.namespace('users', { load: new Table().load })
+    const handlers = { users: (row: ChangedRow) => users.invalidate(row.id) }
+    const oldStream = new Readable({ read() {} })
+    const oldFollower = await cache.follow(oldStream, handlers)
+    await cache.follow(new Readable({ read() {} }), handlers)
+
+    oldStream.destroy(new Error('disconnected'))
+    await expect(oldFollower.done).rejects.toThrow('disconnected')
+    await users.get(1)
+    await users.get(1)
+
+    expect(users.stats.hits).toBe(1)
+  })
+
+  it('a shared cache keeps its hits after an iterable has thrown, because another process may have one', async () => {
+    const { cache, users, handlers } = await setUp()
+    const follower = await cache.follow(createFailingStream(), handlers)
+    await expect(follower.done).rejects.toThrow('disconnected')
+
+    await users.get(1)
+
+    expect(users.stats.hits).toBe(1)
+  })
+
   it('an invalidation is repeated, in case its message arrived before the commit was visible', async () => {
     const { clock, cache, table, users, handlers } = await setUp()
     const follower = await cache.follow(streamOf(CHANGE_OF_USER_1), handlers)
