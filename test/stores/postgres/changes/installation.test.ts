@@ -360,6 +360,28 @@ describe('the `columns` option', () => {
     await waitForItem(1, 2)
   })
 
+  it.each([
+    ['a chosen column is renamed', 1, 'alter table items rename c0 to renamed'],
+    ['over 50 columns are chosen', 50, 'select'],
+  ])('other columns are not recorded if %s', async (_, count, migration) => {
+    const fixture = await createFixture()
+    const extraColumns = Array.from({ length: count }, (_, i) => `c${i}`)
+    await fixture.pool.query(`alter table items add body json, ${extraColumns.map((name) => `add ${name} int`)}`)
+    const log = await openLog(fixture, { columns: { items: ['id', ...extraColumns] } })
+    await fixture.pool.query(migration)
+    await fixture.pool.query('delete from holdfast_changes')
+
+    // Postgres stores \u0000 in a json column, but fails if it has to parse it.
+    await fixture.pool.query('insert into items (id, body) values (7, $1)', [JSON.stringify('secret \0')])
+    await fixture.pool.query('update items set id = 8 where id = 7; delete from items where id = 8')
+
+    const { rows } = await fixture.pool.query('select record from holdfast_changes order by id')
+    const changedRows = rows.flatMap(({ record }) => JSON.parse(record).slice(1))
+    expect(changedRows.map(({ id }) => id)).toEqual([7, 7, 8, 8])
+    expect(JSON.stringify(rows)).not.toContain('secret')
+    expect((await log.inspect()).isBlind).toBe(false)
+  })
+
   it('if two releases want different columns, a repair settles on a trigger that suits both', async () => {
     const fixture = await createFixture()
     const oldRelease = await openLog(fixture, { columns: { items: ['n'] } })
