@@ -1,5 +1,5 @@
-// Validates the `columns` option of `postgresChanges` and `mysqlChanges`, which limits the columns that are copied into
-// the change log, as in `{ users: ['id', 'email'] }`.
+// The `columns` option of `postgresChanges` and `mysqlChanges`, which limits the columns that are copied into the
+// change log, as in `{ users: ['id', 'email'] }`.
 import { InvalidArgumentError } from '../../core/errors.js'
 import { isPlainObject } from '../../core/options.js'
 
@@ -37,6 +37,16 @@ export function columnsByTable(
 
   return new Map(Object.entries(columns).map(([table, list]) => [table, [...new Set(list)].sort()]))
 }
+
+/**
+ * Two versions of the application may run at once, and choose different columns. If every repair installed its own
+ * choice, they would keep replacing each other's trigger. So a process does that only at its start. A later repair adds
+ * its columns to those that the installed trigger records. Undefined stands for whole rows.
+ */
+export const addRecordedColumns = (
+  chosen: readonly string[] | undefined,
+  recorded: readonly string[],
+): readonly string[] | undefined => chosen && [...new Set([...chosen, ...recorded])].sort()
 
 export function checkColumnsExist(table: string, wanted: readonly string[] = [], existing: readonly string[]): void {
   const missingColumn = wanted.find((column) => !existing.includes(column))

@@ -3,7 +3,7 @@
 //
 // Migrations and restores drop these objects, or leave the triggers outdated. `repair` runs when a cache starts to
 // follow the log (`start`), and again while the cache is following (`later`).
-import { checkColumnsExist } from '../../../cache/follow/columns.js'
+import { addRecordedColumns, checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
 import { retryWhileLocked, warnOutdatedTriggers } from '../../../cache/follow/repair.js'
 import { LOSS_RECORD } from '../../../cache/follow/sql-log.js'
@@ -26,6 +26,7 @@ import {
   createChangeTablesSql,
   FIRST_INBOX_ID,
   type FollowedTable,
+  findRecordedColumns,
   recordGapSql,
   UNRECORDED_TYPES,
 } from './sql.js'
@@ -255,22 +256,35 @@ export class ChangeLogInstallation {
     triggers: readonly InstalledTrigger[],
     { when, allTriggers, isDefinerDropped, mayDefinerBeDropped }: PlanContext,
   ): TriggerPlan {
-    const desiredTriggers = buildTriggers(this.#logTables, table, this.#chosenColumns.get(name))
+    const chosenColumns = this.#chosenColumns.get(name)
+    const desiredTriggers = buildTriggers(this.#logTables, table, chosenColumns)
     const wholeRowTriggers = buildTriggers(this.#logTables, table, undefined)
+    const isForWholeRows = ({ label }: InstalledTrigger): boolean =>
+      label === FIRST_VERSION_LABEL || label === wholeRowTriggers[0]?.label
+    /** True for this version's choice of columns, and for another version's if that includes them. */
+    const hasChosenColumns = (trigger: InstalledTrigger): boolean => {
+      if (chosenColumns === undefined || isForWholeRows(trigger)) return false
+      const recordedColumns = findRecordedColumns(table, trigger.body)
+      const isMissing = ([column = '']: readonly string[]) =>
+        chosenColumns.includes(column) && !recordedColumns.includes(column)
+      return trigger.label === desiredTriggers[0]?.label || !table.columns.some(isMissing)
+    }
 
     const statements = desiredTriggers.flatMap((desired, eventIndex) => {
       // A trigger with this name may be on a different table, because a renamed table keeps its triggers.
       const existing = allTriggers.find((trigger) => trigger.name === desired.name)
       if (existing === undefined) return [desired.sql]
 
-      // Two versions of the application may run at once, with different `columns` options. If each repair installed
-      // its own columns, the two would keep replacing each other's triggers. So only the repair at the start installs
-      // the chosen columns. If a later repair finds other columns (another label), it installs triggers that record
-      // whole rows, which suit both versions.
-      const needsWholeRows = when === 'later' && existing.label !== desired.label
-      const { label, sql } = needsWholeRows ? (wholeRowTriggers[eventIndex] ?? desired) : desired
       const isOnThisTable = triggers.includes(existing)
       const isUsable = isOnThisTable && !isDefinerDropped(existing.definer) && !mayDefinerBeDropped(existing.definer)
+      if (when === 'later' && isUsable && hasChosenColumns(existing)) return []
+
+      // Another version of the application may need what the existing trigger records.
+      const mergedColumns = isForWholeRows(existing)
+        ? undefined
+        : addRecordedColumns(chosenColumns, findRecordedColumns(table, existing.body))
+      const mergedTrigger = buildTriggers(this.#logTables, table, mergedColumns)[eventIndex] ?? desired
+      const { label, sql } = when === 'later' ? mergedTrigger : desired
       return isUsable && existing.label === label ? [] : [dropTriggerSql(desired.name), sql]
     })
     if (statements.length > 0) statements.push(recordGapSql(this.#logTables, table.name))
@@ -281,12 +295,12 @@ export class ChangeLogInstallation {
     statements.push(...obsoleteTriggers.map((trigger) => dropTriggerSql(trigger.name)))
 
     const tableNameLiteral = `'${Buffer.from(table.name).toString('hex')}'`
-    const recordsChanges = ({ body, definer, label }: InstalledTrigger, eventIndex: number): boolean =>
-      body.includes(tableNameLiteral) &&
-      !isDefinerDropped(definer) &&
-      [FIRST_VERSION_LABEL, desiredTriggers[eventIndex]?.label, wholeRowTriggers[eventIndex]?.label].includes(label)
-    const recordsAllChanges = desiredTriggers.every(({ event }, eventIndex) =>
-      triggers.some((trigger) => trigger.event === event && recordsChanges(trigger, eventIndex)),
+    const recordsChanges = (trigger: InstalledTrigger): boolean =>
+      trigger.body.includes(tableNameLiteral) &&
+      !isDefinerDropped(trigger.definer) &&
+      (isForWholeRows(trigger) || hasChosenColumns(trigger))
+    const recordsAllChanges = desiredTriggers.every(({ event }) =>
+      triggers.some((trigger) => trigger.event === event && recordsChanges(trigger)),
     )
     return { name, table, installedTriggers: triggers, statements, recordsAllChanges }
   }

@@ -96,6 +96,16 @@ END`
   })
 }
 
+/**
+ * Returns the table's columns that a trigger with this body records. It looks for their names as hex literals, because
+ * MySQL's catalog can garble the identifiers in a body.
+ */
+export function findRecordedColumns(table: FollowedTable, body: string): string[] {
+  const rowsAsJson = body.slice(body.indexOf('JSON_OBJECT(')) // the table's own name comes before this
+  const names = table.columns.map(([name = '']) => name)
+  return names.filter((name) => rowsAsJson.includes(`'${Buffer.from(name).toString('hex')}'`))
+}
+
 function jsonMemberSql(row: string, [name = '', type = '', fullType = '']: readonly string[]): string {
   const column = `${row}.${quoteIdentifier('column', name)}`
   const member = (value: string) => `${quoteLiteral(name)}, ${value}`

@@ -313,6 +313,27 @@ it('mysqlChanges records only the chosen columns of a qualified table, and rejec
   await expect(openLog(pool, {}, 'mysql.user')).rejects.toThrow("pool's database")
 })
 
+it('if two releases want different columns, a repair settles on triggers that record both lists', async () => {
+  const pool = await resetDatabase()
+  await pool.query('ALTER TABLE items ADD `größe``s` INT DEFAULT 7')
+  const oldRelease = await openLog(pool, { columns: { items: ['n'] } })
+  const newRelease = await openLog(pool, { columns: { items: ['id', 'größe`s'] } })
+  expect((await oldRelease.inspect()).isBlind).toBe(true)
+
+  // The first repair extends the triggers, and later ones must leave them alone.
+  await oldRelease.maintain()
+  const afterFirstRepair = await oldRelease.inspect()
+  await newRelease.maintain()
+  await oldRelease.maintain()
+
+  expect(await newRelease.inspect()).toEqual(afterFirstRepair)
+  expect(afterFirstRepair.isBlind).toBe(false)
+
+  await pool.query("INSERT INTO items (id, n, digest) VALUES (9, 1, 'secret')")
+  const [lastChange] = await queryRows(pool, 'SELECT record FROM holdfast_changes ORDER BY id DESC LIMIT 1')
+  expect(JSON.parse(String(lastChange?.record))).toEqual(['items', { id: 9, n: 1, 'größe`s': 7 }])
+})
+
 it('with lower_case_table_names, a second follower of the table "User" keeps its triggers', async ({ skip }) => {
   const [{ version } = { version: '' }] = await queryRows(createPool(), 'SELECT VERSION() AS version')
   skip(!version.includes('MariaDB'), 'MySQL fixes this setting when it creates its data')

@@ -372,29 +372,35 @@ describe('the `columns` option', () => {
     await fixture.pool.query('delete from holdfast_changes')
 
     // Postgres stores \u0000 in a json column, but fails if it has to parse it.
-    await fixture.pool.query('insert into items (id, body) values (7, $1)', [JSON.stringify('secret \0')])
-    await fixture.pool.query('update items set id = 8 where id = 7; delete from items where id = 8')
+    await fixture.pool.query('insert into items (id, body) values (7000, $1)', [JSON.stringify('secret \0')])
+    await fixture.pool.query('update items set id = 8000 where id = 7000; delete from items where id = 8000')
 
     const { rows } = await fixture.pool.query('select record from holdfast_changes order by id')
     const changedRows = rows.flatMap(({ record }) => JSON.parse(record).slice(1))
-    expect(changedRows.map(({ id }) => id)).toEqual([7, 7, 8, 8])
+    expect(changedRows.map(({ id }) => id)).toEqual([7000, 7000, 8000, 8000])
     expect(JSON.stringify(rows)).not.toContain('secret')
     expect((await log.inspect()).isBlind).toBe(false)
   })
 
-  it('if two releases want different columns, a repair settles on a trigger that suits both', async () => {
+  it('if two releases want different columns, a repair settles on a trigger that records both lists', async () => {
     const fixture = await createFixture()
+    await fixture.pool.query(`alter table items add secret text, add "a ""b""" int default 7`)
     const oldRelease = await openLog(fixture, { columns: { items: ['n'] } })
-    const newRelease = await openLog(fixture, { columns: { items: ['id'] } })
+    const newRelease = await openLog(fixture, { columns: { items: ['id', 'a "b"'] } })
     expect((await oldRelease.inspect()).isBlind).toBe(true)
 
-    // The first repair switches the trigger to whole rows, and the second must leave it alone.
+    // The first repair extends the trigger, and later ones must leave it alone.
     await oldRelease.maintain()
     const afterFirstRepair = await oldRelease.inspect()
     await newRelease.maintain()
+    await oldRelease.maintain()
 
     expect(await newRelease.inspect()).toEqual(afterFirstRepair)
     expect(afterFirstRepair.isBlind).toBe(false)
+
+    await fixture.pool.query("insert into items (id, n, secret) values (9000, 1, 'hash')")
+    const { rows } = await fixture.pool.query('select record from holdfast_changes order by id desc limit 1')
+    expect(JSON.parse(rows[0].record)).toEqual(['public.items', { id: 9000, n: 1, 'a "b"': 7 }])
   })
 
   it('`columns` is rejected for an unknown table or column, as an array, and with replication', async () => {
