@@ -206,12 +206,13 @@ it('the second check is skipped after the cache is closed', async () => {
   expect(table.loads).toBe(3)
 })
 
-it('checks resume a minute after a feed of changes has failed', async () => {
+it('checks resume a minute after a feed of changes has failed and was replaced', async () => {
   const { cache, clock, forgetInvalidation } = setUp()
   const changes = new PassThrough({ objectMode: true })
   const follower = await cache.follow(changes, { users: () => {} })
   changes.destroy(new Error('disconnected'))
   await expect(follower.done).rejects.toThrow('disconnected')
+  await cache.follow(new PassThrough({ objectMode: true }), { users: () => {} })
 
   await clock.advance(61_000)
   await forgetInvalidation()

@@ -29,10 +29,10 @@ type Change = (id: number, invalidate: () => Promise<unknown>) => Promise<unknow
 async function readAfterChange(
   change: Change,
   wrapping: 'wrapped' | 'unwrapped',
-  ambientTransactions?: AmbientTransactions,
+  ambientTransactions: AmbientTransactions | false = false,
 ) {
   const id = ++lastId
-  const cache = openCache(ambientTransactions ? { ambientTransactions } : {})
+  const cache = openCache({ ambientTransactions })
   const load = async () => (await fixture.server.sql('select n from counters where id = $1', [id]))[0]?.n
   const counters = cache.namespace('counters', { load, loadTimeoutMs: LONG_TIMEOUT_MS, ttlMs: 600_000 })
 
