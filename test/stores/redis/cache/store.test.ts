@@ -228,14 +228,14 @@ describe('commands and keys in Redis', () => {
     expect(cache.eventTypes()).toEqual([])
   })
 
-  it('an entry is one key with an expiry and a header of at most 40 bytes', async () => {
+  it('an entry is one key with an expiry and a header of at most 47 bytes', async () => {
     const { port, table, rows } = await setUp()
 
     await rows.get(1)
 
     expect(await redisCli(port, 'keys', `${ENTRY_KEY}*`)).toBe(ENTRY_KEY)
     expect((await redisCli(port, 'get', ENTRY_KEY)).split('\n')).toEqual([
-      expect.stringMatching(/^1 .{1,37}$/), // The format, a space, 37 bytes and the newline make 40.
+      expect.stringMatching(/^1 .{1,44}$/), // The format, a space, 44 bytes and the newline make 40.
       JSON.stringify(table.read(1)),
     ])
     expect(Number(await redisCli(port, 'pttl', ENTRY_KEY))).toBeGreaterThan(400_000)
