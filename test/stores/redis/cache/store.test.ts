@@ -235,7 +235,7 @@ describe('commands and keys in Redis', () => {
 
     expect(await redisCli(port, 'keys', `${ENTRY_KEY}*`)).toBe(ENTRY_KEY)
     expect((await redisCli(port, 'get', ENTRY_KEY)).split('\n')).toEqual([
-      expect.stringMatching(/^1 .{1,44}$/), // The format, a space, 44 bytes and the newline make 40.
+      expect.stringMatching(/^1 .{1,44}$/), // The format, a space, 44 bytes and the newline make 47.
       JSON.stringify(table.read(1)),
     ])
     expect(Number(await redisCli(port, 'pttl', ENTRY_KEY))).toBeGreaterThan(400_000)
