@@ -1,6 +1,7 @@
-// `fence.transaction` and the journal lend a pg connection to the application's callback, inside a transaction. If the
-// callback sends its own `begin`, `commit` or `rollback`, its later writes can run outside that transaction. This file
-// only warns. Rejecting the later statements would be worse, because the first half of the writes is already committed.
+// The journal lends a pg connection to the application's callback, inside a transaction. If the callback sends its own
+// `begin`, `commit` or `rollback`, its later writes can run outside that transaction. So can those of `fence.transaction`,
+// whose guard sees only the first statement in a string. This file only warns. Rejecting the later statements would be
+// worse, because the first half of the writes is already committed.
 //
 // The warning relies on the server's notices, so `client_min_messages = error` hides it. It also misses a `commit` that
 // is followed by `begin` or by an error, unless the callback sent its own `begin` first.

@@ -2,6 +2,7 @@
 // synchronous driver is different: its transaction would end at the first `await`. To serve both kinds with the same
 // code, an operation is written as a generator that yields its statements.
 import { describeCauses } from '../../../core/causes.js'
+import { checkPrismaIsGuarded } from '../../shared/sql/guard/prisma.js'
 import { detectTransactionOrm, notInOrmTransactionError } from '../../shared/sql/orm-checks.js'
 import { detectOrm, type OrmAdapter } from '../../shared/sql/orms.js'
 import type { RowValues, SqliteValue } from './client.js'
@@ -56,6 +57,7 @@ export function runThroughOrm<Result>(db: unknown, steps: SqlSteps<Result>): Res
 
 export function* checkOrmTransaction(tx: unknown): SqlSteps<void> {
   const orm = detectTransactionOrm(tx)
+  if (orm?.name === 'Prisma') checkPrismaIsGuarded(tx)
   if (orm?.acceptsStatementsAfterEnd !== true) return
 
   // This ORM would still run statements on a transaction that has ended, so ask SQLite whether one is open.

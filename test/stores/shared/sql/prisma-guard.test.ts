@@ -4,7 +4,7 @@ import { inspect } from 'node:util'
 import pg from 'pg'
 import { expect, it } from 'vitest'
 import { hasRolledBack, isWriteStatement } from '../../../../src/stores/shared/sql/mysql-rollbacks.js'
-import { guardPrisma, warnIfUnguardedPrisma } from '../../../../src/stores/shared/sql/prisma-guard.js'
+import { guardPrisma, warnIfUnguardedPrisma } from '../../../../src/stores/shared/sql/guard/prisma.js'
 import { captureWarnings } from '../../../core/capture-warnings.js'
 
 class FakeAdapter {

@@ -10,13 +10,11 @@
 //    session's settings first, or the pool inherits them.
 // 3. After MySQL has rolled the transaction back, writes and the commit reject with the error that caused it. Other
 //    statements pass, so that a `finally` can restore settings and release named locks before the pool inherits them.
-import { hasMethods } from '../../../core/checks.js'
-import { systemClock } from '../../../core/clock.js'
-import { deferred } from '../../../core/deferred.js'
-import { InvalidArgumentError } from '../../../core/errors.js'
-import { warn } from '../../../core/warnings.js'
-import { hasRolledBack, isWriteStatement } from './mysql-rollbacks.js'
-import { detectOrm } from './orms.js'
+import { hasMethods } from '../../../../core/checks.js'
+import { deferred } from '../../../../core/deferred.js'
+import { InvalidArgumentError } from '../../../../core/errors.js'
+import { hasRolledBack } from '../mysql-rollbacks.js'
+import { isWriteStatement, PLAIN_END } from './statements.js'
 
 /** A driver adapter of Prisma, such as a `PrismaPg` or a `PrismaMariaDb`. Prisma's own types are not imported. */
 export interface PrismaAdapter {
@@ -49,12 +47,6 @@ interface Transaction extends Partial<Record<(typeof SAVEPOINT_METHODS)[number],
 
 /** A registered symbol is also found by another copy of Holdfast. */
 const IS_GUARDED = Symbol.for('holdfast.prisma.guard')
-
-/**
- * Matches a COMMIT or ROLLBACK, also with the trailing comment that Prisma's `comments` option adds. It does not match
- * `ROLLBACK TO` or `COMMIT AND CHAIN`, which leave a transaction open.
- */
-const TRANSACTION_END = /^\s*(?:commit|rollback)(?:\s+(?:work|transaction))?(?:[\s;]|\/\*[^*]*\*\/)*$/i
 
 const isAdapter = (value: unknown): boolean =>
   hasMethods(Object(value), 'connect') && typeof Object(value).provider === 'string'
@@ -111,7 +103,7 @@ function guardTransaction(tx: Transaction): Transaction {
 
   async function sendGuarded(method: 'queryRaw' | 'executeRaw', query: Query): Promise<unknown> {
     // This is allowed in the state `ended` too, because Prisma still sends its COMMIT after an application's ROLLBACK.
-    if (TRANSACTION_END.test(query.sql) && state !== 'released') {
+    if (PLAIN_END.test(query.sql) && state !== 'released') {
       state = 'ended'
       // Prisma 6 leaks the connection if its COMMIT statement fails. So after MySQL's rollback, send a ROLLBACK in its
       // place, and let `releaseConnection` throw the error.
@@ -177,20 +169,16 @@ function withOverrides<Original extends object>(original: Original, overrides: o
   })
 }
 
-let hasWarned = false
-
-export function warnIfUnguardedPrisma(tx: unknown): void {
-  if (hasWarned || detectOrm(tx)?.name !== 'Prisma') return
+/** A client without a driver adapter cannot have the guard, and passes. */
+export function checkPrismaIsGuarded(tx: unknown): void {
   // Private API of @prisma/client: _engineConfig.adapter, to see whether the adapter has the guard.
   const adapter = Object(tx)._engineConfig?.adapter
   if (!isAdapter(adapter) || adapter[IS_GUARDED] === true) return
-
-  hasWarned = true
-  warn(systemClock, {
-    code: 'HOLDFAST_UNGUARDED_PRISMA',
-    summary:
-      "this Prisma client can write outside the fence: after a rollback, such as at Prisma's timeout, the rest of a running call commits by itself",
-    nextStep:
-      'Import guardPrisma from holdfast/postgres or holdfast/mysql, and write new PrismaClient({ adapter: guardPrisma(adapter) })',
-  })
+  // This adapter closes its transaction's connection, and so rejects late statements itself.
+  if (adapter.adapterName === '@prisma/adapter-libsql') return
+  throw new InvalidArgumentError(
+    'tx',
+    {}, // Vitest never finishes printing an error that holds a transaction of Prisma.
+    'must come from a guarded Prisma client, because Prisma keeps writing after a rollback, such as at its timeout: import guardPrisma from holdfast/postgres, holdfast/mysql or holdfast/sqlite, and write new PrismaClient({ adapter: guardPrisma(adapter) })',
+  )
 }
