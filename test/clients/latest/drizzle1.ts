@@ -38,3 +38,7 @@ export function openSynchronously(path: string): OpenedSyncOrm {
     close: () => db.$client.close(),
   }
 }
+
+/** The connection that `drizzle(tx)` uses. The types of Drizzle 1 reject this call, but JavaScript does not. */
+export const clientOfDrizzleOn = (engine: OrmOptions['engine'], tx: never): unknown =>
+  (engine === 'postgres' ? drizzlePg(tx) : drizzleMysql(tx)).$client

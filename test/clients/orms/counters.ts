@@ -34,13 +34,21 @@ export const counters: Counters = {
       .finally(() => db.destroy())
   },
 
-  async readAgain(url, betweenReads, options) {
+  async readAgain(url, betweenReads, options, admit) {
     const Counter = new MikroSchema<Counter>({ name: 'counters', properties: COLUMNS })
     const orm = await MikroORM.init({ entities: [Counter], clientUrl: url })
     const em = orm.em.fork()
 
     await em.findOneOrFail(Counter, 1)
     await betweenReads()
-    return em.transactional(async (tx) => (await tx.findOneOrFail(Counter, 1)).n, options).finally(() => orm.close())
+    return em
+      .transactional(async (tx) => {
+        await admit(tx)
+        const { n } = await tx.findOneOrFail(Counter, 1)
+        await admit(tx)
+        await tx.transactional(admit)
+        return n
+      }, options)
+      .finally(() => orm.close())
   },
 }

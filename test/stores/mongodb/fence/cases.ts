@@ -5,6 +5,7 @@
 import type { ClientSession } from 'mongodb'
 import { Schema } from 'mongoose'
 import { expect, it } from 'vitest'
+import { markAdopted } from '../../../../src/core/adopted-grants.js'
 import { deferred } from '../../../../src/core/deferred.js'
 import { StaleTokenError } from '../../../../src/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
@@ -152,6 +153,22 @@ export function defineFenceTests(fixture: MongodbFixture): void {
 
     // No transaction commits before all are open, so this finishes only if none has to wait for another.
     await Promise.all(Array.from({ length: STRIPE_COUNT }, () => fence.transaction(grant, waitUntilAllAreOpen)))
+  })
+
+  it('concurrent transactions under an adopted grant take turns, so that each sees the earlier ones', async () => {
+    const fence = mongodbFence(fixture.db)
+    const grant = makeGrant(uniqueName(), 1)
+    await fence.transaction(grant)
+    markAdopted(grant)
+    const sales = fixture.db.collection(uniqueName())
+    await sales.insertOne({ seat: 'other' })
+
+    // The transactions write no common document, so only the fence can make them conflict.
+    const sellIfFree = async (session: ClientSession) =>
+      (await sales.findOne({ seat: 7 }, { session })) ?? sales.insertOne({ seat: 7 }, { session })
+    await Promise.all(Array.from({ length: 6 }, () => mongodbFence(fixture.db).transaction(grant, sellIfFree)))
+
+    expect(await sales.countDocuments({ seat: 7 })).toBe(1)
   })
 
   it('the work is not rerun after a write conflict, or after the server has aborted its transaction', async () => {

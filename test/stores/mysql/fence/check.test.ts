@@ -70,6 +70,8 @@ function failMatchingStatements(tx: PoolConnection, pattern: RegExp, errno = ER_
 describe('without contention', () => {
   // MySQL has no SET STATEMENT, so it takes two statements to limit a lock wait.
   const LOCK_TIMEOUT_STATEMENTS = isMysql ? 2 : 0
+  // `admit` checks that the transaction has not read before.
+  const EARLIER_READ_STATEMENTS = 3
 
   it.each([
     ['a new token', grantWith(3), 5, 8],
@@ -86,7 +88,7 @@ describe('without contention', () => {
       await fence.transaction(pool, grantWith(2))
 
       const tx = await beginTransaction()
-      expect(await countStatements(tx, () => fence.admit(tx, grant))).toBe(admitStatements)
+      expect(await countStatements(tx, () => fence.admit(tx, grant))).toBe(admitStatements + EARLIER_READ_STATEMENTS)
       await tx.rollback()
 
       expect(await countStatements(pool, () => fence.transaction(pool, grant))).toBe(transactionStatements)
@@ -269,7 +271,7 @@ describe('with a blocker', () => {
       await Promise.all([fence.admit(failingTx, grantWith(2)), holderCommit])
 
       // The waiter has stored its token.
-      await expect(fence.admit(waiterTx, grantWith(1))).rejects.toBeInstanceOf(StaleTokenError)
+      await expect(fence.admit(failingTx, grantWith(1))).rejects.toBeInstanceOf(StaleTokenError)
     }
 
     await Promise.all([

@@ -91,6 +91,25 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     return { tokens: rows.map(({ token }) => token), rowsSeen: rows.map(({ seen }) => seen) }
   }
 
+  // Galera counts a savepoint in its binary log once the connection has written, which looks like an earlier read.
+  it('on a connection that has written before, admit rejects only a transaction that has read', async () => {
+    const pool = fixture.createPool(0, { connectionLimit: 1 })
+    const grant = makeGrant(uniqueName(), 'a')
+    const countRows = (tx: PoolConnection) => tx.query('SELECT id FROM history WHERE name = ?', [grant.key])
+    await inTransaction(pool, (tx) => fence.admit(tx, makeGrant(uniqueName(), 'a')))
+
+    // The check must not create a snapshot itself, so the transaction sees a row that is committed after it.
+    const [rows] = await inTransaction(pool, async (tx) => {
+      await fence.admit(tx, grant)
+      await fixture.createPool(0).query('INSERT INTO history (name) VALUES (?)', [grant.key])
+      return countRows(tx)
+    })
+    expect(rows).toHaveLength(1)
+
+    const readFirst = inTransaction(pool, (tx) => countRows(tx).then(() => fence.admit(tx, grant)))
+    await expect(readFirst).rejects.toThrow('call admit first')
+  })
+
   // The three ways to run a fenced transaction on a node.
 
   function viaTransaction(node: NodeIndex): RunFenced {

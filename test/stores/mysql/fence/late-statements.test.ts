@@ -2,6 +2,7 @@
 // and MariaDB. Also runs the shared ORM tests with Prisma 7.
 import { beforeAll } from 'vitest'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
+import { defineGuardTests } from '../../shared/sql/guard-cases.js'
 import { defineLateStatementTests, type LateStatementSubject } from '../../shared/sql/late-statements.js'
 import { defineOrmTests } from '../../shared/sql/orm-cases.js'
 import { definePrismaGuardTests } from '../../shared/sql/prisma-guard-cases.js'
@@ -20,11 +21,13 @@ beforeAll(async () => {
 const subject: LateStatementSubject = {
   ormOptions,
   fence,
+  createRecords: () => mysqlRecords(fixture.sharedPool),
   pool: () => fixture.sharedPool,
   connect: () => fixture.sharedPool.getConnection(),
   queryRows,
 }
 
+defineGuardTests('mysql', subject)
 defineLateStatementTests('mysql', subject)
 definePrismaGuardTests('mysql', subject)
 

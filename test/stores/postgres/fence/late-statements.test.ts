@@ -5,7 +5,7 @@ import knex from 'knex'
 import pg from 'pg'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
-import { beforeAll, expect, it } from 'vitest'
+import { beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import {
@@ -16,6 +16,7 @@ import {
   postgresStore,
 } from '../../../../src/stores/postgres/index.js'
 import { BRANCH_FAILURE, spyOnWarnings } from '../../shared/sql/callback-cases.js'
+import { defineGuardTests } from '../../shared/sql/guard-cases.js'
 import {
   defineLateStatementTests,
   type FencedRunner,
@@ -89,6 +90,7 @@ for (const call of ['save', 'delete'] as const) {
 const subject: LateStatementSubject = {
   ormOptions,
   fence,
+  createRecords: () => fixture.closeAfterSuite(postgresRecords(fixture.createPool())),
   pool: () => fixture.createPool(),
   connect: () => fixture.connect(),
   postgresJs: { transaction: createPostgresJsRunners('transaction'), admit: createPostgresJsRunners('admit') },
@@ -96,6 +98,7 @@ const subject: LateStatementSubject = {
   queryRows: (sql) => fixture.server.sql(sql),
 }
 
+defineGuardTests('postgres', subject)
 defineLateStatementTests('postgres', subject)
 definePrismaGuardTests('postgres', subject)
 
@@ -126,14 +129,57 @@ it("a late statement with a predicate leaves the next holder's row unchanged", a
   expect(await fixture.server.sql('select author from prices')).toEqual([{ author: 'next' }])
 })
 
-it('a transaction of MikroORM reads a stale entity that was loaded before it, unless `clear` is set', async () => {
-  await fixture.server.sql('create table counters (id int primary key, n int); insert into counters values (1, 0)')
-  const { readAgain } = await loadCounters()
-  const increment = () => fixture.server.sql('update counters set n = n + 1')
+describe('with an entity that MikroORM loaded before the transaction', () => {
+  beforeEach(() => fixture.server.sql('drop table if exists counters; create table counters as select 1 as id, 0 as n'))
 
-  // Each call loads the counter, increments it in the database, and reads it again in a transaction.
-  expect(await readAgain(fixture.server.url, increment, {})).toBe(0)
-  expect(await readAgain(fixture.server.url, increment, { clear: true })).toBe(2)
+  /** Loads the counter, increments it in the database, and reads it again in a fenced transaction. */
+  const readAgain = async (options: { clear?: boolean }) =>
+    (await loadCounters()).readAgain(
+      fixture.server.url,
+      () => fixture.server.sql('update counters set n = n + 1'),
+      options,
+      (tx) => fence.admit(tx, makeUniqueGrant()),
+    )
+
+  it('admit rejects, and names the `clear` option', async () => {
+    await expect(readAgain({})).rejects.toThrow('pass { clear: true }')
+  })
+
+  it('with `clear`, the transaction reads the new value, and can call admit again, also when nested', async () => {
+    expect(await readAgain({ clear: true })).toBe(1)
+  })
+})
+
+it('after a rollback, Drizzle 0.x keeps its pg connection, which it releases through its session', async () => {
+  const pool = fixture.createPool({ max: 1 })
+  const readPid = async () => (await pool.query('select pg_backend_pid() as pid')).rows[0].pid
+  const pidBefore = await readPid()
+
+  const transaction = drizzle({ client: pool }).transaction((tx) =>
+    fence.admit(tx, makeUniqueGrant()).then(() => Promise.reject(BRANCH_FAILURE)),
+  )
+  await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+
+  expect(await readPid()).toBe(pidBefore)
+})
+
+it("with postgres.js, tx has a `client`, so that Drizzle 1's drizzle(tx) opens no unfenced pool", async () => {
+  const sql = postgres4(fixture.server.url)
+  onTestFinished(() => sql.end())
+
+  expect(await fence.transaction(sql, makeUniqueGrant(), (tx) => Object(tx).client === tx)).toBe(true)
+})
+
+it('the trigger rejects updates after its column was renamed, until it is created again', async () => {
+  await fixture.server.sql('create table renamed (fence bigint); insert into renamed values (2)')
+  await fixture.server.sql(fence.trigger({ table: 'renamed' }))
+  await fixture.server.sql('alter table renamed rename fence to token')
+
+  await expect(fixture.server.sql('update renamed set token = 1')).rejects.toThrow('cannot find its column fence')
+
+  await fixture.server.sql(fence.trigger({ table: 'renamed', column: 'token' }))
+  await fixture.server.sql('update renamed set token = 3')
+  await expect(fixture.server.sql('update renamed set token = 1')).rejects.toThrow('stale token')
 })
 
 it.each<[string, (tx: pg.PoolClient, fail: (error: unknown) => void) => unknown]>([
@@ -147,16 +193,11 @@ it.each<[string, (tx: pg.PoolClient, fail: (error: unknown) => void) => unknown]
   await expect(new Promise((_, reject) => send(endedTx, reject))).rejects.toThrow('the fenced transaction has ended')
 })
 
-it('with pg, Drizzle transactions inside fence.transaction cause a warning, and all writes are stored', async () => {
-  const ids = [uniqueName(), uniqueName()]
+it('with pg, a commit behind another statement in one string causes a warning', async () => {
   const warn = spyOnWarnings()
 
-  // Drizzle's first commit also ends the fenced transaction, so the second write has no fence.
-  await fence.transaction(fixture.createPool(), makeUniqueGrant(), async (tx) => {
-    for (const id of ids) await drizzle(tx).transaction((inner) => inner.execute(insertNoteSql(id)))
-  })
+  await fence.transaction(fixture.createPool(), makeUniqueGrant(), (tx) => tx.query('select 1; commit'))
 
-  expect(await fixture.server.sql('select from notes where id = any($1)', [ids])).toHaveLength(2)
   expect(warn.mock.lastCall?.[1].nextStep).toContain('savepoint')
 })
 

@@ -153,18 +153,18 @@ export function definePrisma8Tests(fixture: PostgresFixture, hasNote: (id: strin
       expect(await hasNote(id)).toBe(false)
     })
 
-    it('a nested write of Prisma 8 on the client of fence.transaction survives the rollback', async () => {
+    it('a nested write of Prisma 8 on the client of fence.transaction is rolled back with it', async () => {
       const id = uniqueName()
 
-      // A nested write sends its own begin and commit, which commits the fenced transaction early.
+      // A nested write sends its own begin and commit, which become a savepoint.
       const transaction = fence.transaction(fixture.createPool(), makeGrant(id, 'a'), async (client) => {
         const db = await connect({ pg: client })
         await db.orm.public.Note.create({ id, replies: (replies: Untyped) => replies.create([{ id }]) })
         throw new Error('the work failed')
       })
 
-      await expect(transaction).rejects.toThrow()
-      expect(await hasNote(id)).toBe(true)
+      await expect(transaction).rejects.toThrow('the work failed')
+      expect(await hasNote(id)).toBe(false)
     })
   })
 }

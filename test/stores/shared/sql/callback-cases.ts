@@ -114,6 +114,8 @@ const SCENARIOS: Record<CallbackScenario, Scenario> = {
   'a commit and a begin between two writes': sendBetweenTwoWrites('commit', 'begin'),
   'a failure after an inner transaction': (runCallback, sql) =>
     runCallback((tx) => andThen(sendInOrder(tx, ['begin', sql, 'commit']), failCallback)),
+  'a caught error of an inner rollback': (runCallback, sql) =>
+    runCallback((tx) => Promise.resolve(sendInOrder(tx, [sql, 'rollback'])).catch(() => {})),
   'a returned array of two writes': (runCallback, firstInsert, secondInsert) =>
     runCallback((tx) => [tx.send(firstInsert), tx.send(secondInsert)]),
   // The second insert fails with a duplicate key.

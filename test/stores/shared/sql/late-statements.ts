@@ -1,9 +1,10 @@
-// A write that runs after its transaction was rolled back can commit without the fence. The table "Writes after a
-// rollback" in docs/guides/orms.md says what each library does with such a late write. These tests check every cell of
-// that table, on Postgres or MySQL.
+// A write that runs after its transaction was rolled back would commit without the fence. These tests try such a late
+// write with every supported driver and ORM, on Postgres or MySQL. It must not commit, except in the cases that the table
+// "Writes after a rollback" in docs/guides/orms.md lists.
 import { CompiledQuery, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { LockWaitMonitor } from '../../../../src/fence/wait-monitor.js'
+import type { TransactionRecords } from '../../../../src/idempotency/contract.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { BRANCH_FAILURE, defineCallbackTests } from './callback-cases.js'
 import {
@@ -11,7 +12,7 @@ import {
   type LateWriteOutcome,
   observeLateWrite,
   readGuide,
-  readLateWriteTable,
+  readUnguardedCases,
 } from './late-table.js'
 import {
   createLockWaitHelpers,
@@ -43,8 +44,10 @@ export interface LateStatementSubject extends SqlConnector {
   ormOptions(): OrmOptions
   readonly fence: {
     admit(tx: never, grant: Grant): Promise<void>
-    transaction(pool: never, grant: Grant, work: (tx: never) => Promise<unknown>): Promise<unknown>
+    whileHeld(tx: never, grant: Grant): Promise<void>
+    transaction(pool: never, grant: Grant, work?: (tx: never) => Promise<unknown>): Promise<unknown>
   }
+  createRecords(): TransactionRecords<never>
   /** A pool of pg or mysql2. */
   pool(): unknown
   readonly postgresJs?: Record<'transaction' | 'admit', Record<string, () => FencedRunner>>
@@ -64,16 +67,14 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
   const { hasNote, lockTable, beginHeavyTransaction, waitForRowLockWait } = createLockWaitHelpers(engine, subject)
 
   /** The ORM opens the transaction, and calls `fence.admit` in it. */
-  const ormRunner =
-    (name: OrmName, { isUnguarded = false } = {}) =>
-    async (): Promise<FencedRunner> => {
-      const { transaction, close } = await (await loadOrms())[name]({ ...subject.ormOptions(), isUnguarded })
-      return {
-        runFenced: (grant, work) =>
-          transaction((tx, write) => fence.admit(tx as never, grant).then(() => work(write, tx))),
-        close,
-      }
+  const ormRunner = (name: OrmName) => async (): Promise<FencedRunner> => {
+    const { transaction, close } = await (await loadOrms())[name](subject.ormOptions())
+    return {
+      runFenced: (grant, work) =>
+        transaction((tx, write) => fence.admit(tx as never, grant).then(() => work(write, tx))),
+      close,
     }
+  }
 
   /** The library opens an ambient transaction, which writes join without being given a `tx`. */
   const ambientRunner = (name: keyof AmbientLibraries) => async (): Promise<FencedRunner> => {
@@ -99,20 +100,27 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
   }
 
   /** The application sends BEGIN and COMMIT itself, through pg or mysql2. */
-  const plainDriverRunner = (): FencedRunner => ({
-    async runFenced(grant, work) {
-      const tx = await subject.connect()
-      await tx.query('begin')
-      try {
-        await fence.admit(tx as never, grant)
-        await work((id) => tx.query(insertNoteSql(id)), tx)
-        await tx.query('commit')
-      } catch (error) {
-        await tx.query('rollback')
-        throw error
-      }
-    },
-  })
+  const plainDriverRunner =
+    ({ releases }: { releases: boolean }) =>
+    (): FencedRunner => ({
+      async runFenced(grant, work) {
+        const pool = Object(subject.pool())
+        const tx = releases
+          ? await (engine === 'mysql' ? pool.getConnection() : pool.connect())
+          : await subject.connect()
+        await tx.query('begin')
+        try {
+          await fence.admit(tx as never, grant)
+          await work((id) => tx.query(insertNoteSql(id)), tx)
+          await tx.query('commit')
+        } catch (error) {
+          await tx.query('rollback')
+          throw error
+        } finally {
+          if (releases) tx.release()
+        }
+      },
+    })
 
   /** Uses the root package's Kysely, which stays on 0.28.19, because 0.28.21 rejects writes during a rollback. */
   const olderKyselyRunner = (): FencedRunner => ({
@@ -126,38 +134,43 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     },
   })
 
-  const newerKyselyRunners = {
+  const driverName = engine === 'mysql' ? 'mysql2' : 'pg'
+  type Runners = Record<string, () => FencedRunner | Promise<FencedRunner>>
+
+  /** A write that is queued behind a deadlock resolves, in a transaction that is never committed. */
+  const lendingRunners: Runners = {
+    [`fence.transaction on ${driverName}`]: fenceTransactionRunner((tx) => (id) => Object(tx).query(insertNoteSql(id))),
+    'drizzle({ client }) in fence.transaction': drizzleInFenceRunner,
+    ...subject.postgresJs?.transaction,
+    ...subject.journal,
+  }
+
+  const guardedRunners: Runners = {
+    ...lendingRunners,
+    [`${driverName} with admit`]: plainDriverRunner({ releases: true }),
+    ...subject.postgresJs?.admit,
+    ...(engine === 'postgres' && {
+      'Drizzle on postgres.js 4': ormRunner('Drizzle on postgres.js 4'),
+    }),
+    'Prisma 6': ormRunner('Prisma'),
+    'Prisma 7': ormRunner('Prisma 7'),
+    Drizzle: ormRunner('Drizzle'),
+    'Drizzle 1': ormRunner('Drizzle 1'),
+    TypeORM: ormRunner('TypeORM'),
+    Sequelize: ormRunner('Sequelize'),
+    Knex: ormRunner('Knex'),
+    'Kysely 0.28': olderKyselyRunner,
     Kysely: ormRunner('Kysely'),
     MikroORM: ormRunner('MikroORM'),
     "MikroORM's orm.em": ambientRunner('MikroORM'),
   }
 
-  // The runners for each row of the guide's table. The ambient libraries come last, because they patch the classes of
-  // their ORMs.
-  const runnersByRow: Record<string, Record<string, () => FencedRunner | Promise<FencedRunner>>> = {
-    'fence.transaction, also with drizzle({ client })': {
-      [`fence.transaction on ${engine === 'mysql' ? 'mysql2' : 'pg'}`]: fenceTransactionRunner(
-        (tx) => (id) => Object(tx).query(insertNoteSql(id)),
-      ),
-      'drizzle(tx) in fence.transaction': drizzleInFenceRunner,
-      ...subject.postgresJs?.transaction,
-      ...subject.journal,
+  // By the rows of the guide's table. The ambient libraries come last, because they patch the classes of their ORMs.
+  const unguardedRunnersByRow: Record<string, Runners> = {
+    'A connection that you still hold': {
+      [`an unreleased ${driverName} connection`]: plainDriverRunner({ releases: false }),
     },
-    'pg, mysql2': { 'the driver with admit': plainDriverRunner },
     'Prisma 8': engine === 'postgres' ? { 'Prisma 8': ormRunner('Prisma 8') } : {},
-    'Prisma 6 and 7 with guardPrisma': { 'Prisma 6': ormRunner('Prisma'), 'Prisma 7': ormRunner('Prisma 7') },
-    'Prisma 6 and 7 without guardPrisma': {
-      'unguarded Prisma 6': ormRunner('Prisma', { isUnguarded: true }),
-      'unguarded Prisma 7': ormRunner('Prisma 7', { isUnguarded: true }),
-    },
-    'postgres.js, also with Drizzle':
-      engine === 'postgres'
-        ? { ...subject.postgresJs?.admit, 'Drizzle on postgres.js 4': ormRunner('Drizzle on postgres.js 4') }
-        : {},
-    'Drizzle on pg or mysql2': { Drizzle: ormRunner('Drizzle'), 'Drizzle 1': ormRunner('Drizzle 1') },
-    TypeORM: { TypeORM: ormRunner('TypeORM') },
-    'Sequelize, Knex': { Sequelize: ormRunner('Sequelize'), Knex: ormRunner('Knex') },
-    'Kysely, MikroORM': { 'Kysely 0.28': olderKyselyRunner, ...newerKyselyRunners },
     "typeorm-transactional, nestjs-cls, Sequelize's CLS": {
       'typeorm-transactional': ambientRunner('typeorm-transactional'),
       'nestjs-cls with TypeORM': ambientRunner('nestjs-cls'),
@@ -254,44 +267,35 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     return observeLateWrite(lateWrite, () => hasNote(lateId))
   }
 
-  const guideTable = readLateWriteTable()
-
-  it('every row of "Writes after a rollback" has a test, and gives advice if a late write can commit', () => {
-    // The MongoDB tests check the row of Mongoose.
-    expect([...guideTable.keys()].sort()).toEqual([...Object.keys(runnersByRow), 'Mongoose'].sort())
-
-    for (const [rowName, { branch, deadlock, advice }] of guideTable) {
-      if ([branch, deadlock].includes('commits')) expect(advice, rowName).not.toMatch(/^(Nothing)?$/)
-    }
+  it('the table "Writes after a rollback" lists exactly the cases in which a late write can commit', () => {
+    expect(readUnguardedCases().sort()).toEqual(Object.keys(unguardedRunnersByRow).sort())
   })
 
   it("every entry of CALLBACK_OUTCOMES for this database's drivers has a test", () => {
     const driverPattern = engine === 'mysql' ? / on mysql2/ : / on (pg|postgres)/
     const callbackNames = Object.keys(CALLBACK_OUTCOMES).filter((name) => driverPattern.test(name))
 
-    expect(Object.values(runnersByRow).flatMap(Object.keys)).toEqual(expect.arrayContaining(callbackNames))
+    expect(Object.keys(lendingRunners)).toEqual(expect.arrayContaining(callbackNames))
   })
 
-  for (const [rowName, runners] of Object.entries(runnersByRow)) {
+  for (const runners of [guardedRunners, ...Object.values(unguardedRunnersByRow)]) {
     describe.each(Object.entries(runners))('%s', (name, createRunner) => {
-      const documented = guideTable.get(rowName)
       let runner: FencedRunner
       beforeAll(async () => {
         runner = await createRunner()
       })
       afterAll(() => runner?.close?.())
 
-      // The table gives the worst outcome of a row. Kysely 0.29.10 rejects statements once the rollback has begun.
-      const branchOutcome = name in newerKyselyRunners ? 'rejects' : documented?.branch
+      const branchOutcome = runners === guardedRunners ? 'rejects' : 'commits'
       it(`${name} ${branchOutcome} a write from a parallel branch that outlives the transaction`, async () => {
         const outcomes = [await writeDuringRollback(runner, twoWrites), await writeAfterRollback(runner)]
 
         // Prisma rejects a call that begins after the rollback, so only a call that has already begun can commit.
-        if (rowName.startsWith('Prisma 6')) {
+        if (/^Prisma [67]/.test(name)) {
           expect(outcomes).toEqual(['rejects', 'rejects'])
           outcomes.push(await writeDuringRollback(runner, (_, tx, id) => prismaUpsert(tx, id)))
         }
-        if (rowName === 'Prisma 8') {
+        if (name === 'Prisma 8') {
           expect(outcomes).toEqual(['rejects', 'rejects'])
           outcomes.push(await writeJustBeforeRollback(runner))
         }
@@ -305,8 +309,7 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
       defineCallbackTests(name, (work) => runner.runFenced(makeUniqueGrant(), async (_, tx) => work(tx)), hasNote)
 
       if (engine === 'mysql') {
-        // The table gives the worst outcome of a row, and this Prisma client has the guard.
-        const deadlockOutcome = name === 'nestjs-cls with Prisma' ? 'rejects' : documented?.deadlock
+        const deadlockOutcome = name in lendingRunners ? 'rolls back' : 'rejects'
         it(`${name} ${deadlockOutcome} a write that is queued behind a deadlock`, async () => {
           expect(await writeBehindDeadlock(runner)).toBe(deadlockOutcome)
         })
@@ -323,8 +326,8 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
         })
       }
 
-      if (rowName.startsWith('Prisma 6')) {
-        it(`${name} ${documented?.branch} the rest of a call that its timeout interrupts`, async () => {
+      if (/^Prisma [67]/.test(name)) {
+        it(`${name} rejects the rest of a call that its timeout interrupts`, async () => {
           const setTimeoutSpy = vi.spyOn(globalThis, 'setTimeout')
           onTestFinished(() => setTimeoutSpy.mockRestore())
           const firePrismaTimeout = () =>
@@ -338,7 +341,7 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
           await interruptAndUnlock(firePrismaTimeout)
           await rejected
 
-          expect(await hasNote(id)).toBe(documented?.branch === 'commits')
+          expect(await hasNote(id)).toBe(false)
         })
       }
     })
@@ -348,19 +351,6 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     const documentedTimeoutMs = Number(/\btimeout: ([\d_]+)/.exec(readGuide('prisma.md'))?.[1]?.replaceAll('_', ''))
 
     expect(documentedTimeoutMs).toBeGreaterThan(new LockWaitMonitor().idleLimitMs)
-  })
-
-  it('the transaction method of drizzle(tx) commits the fenced transaction early', async () => {
-    const id = uniqueName()
-    const { drizzleOn } = await loadOrms()
-
-    const transaction = fence.transaction(subject.pool() as never, makeUniqueGrant(), async (tx) => {
-      await drizzleOn(engine, tx).transaction(async (_, write) => write(id))
-      throw BRANCH_FAILURE
-    })
-
-    await expect(transaction).rejects.toBe(BRANCH_FAILURE)
-    expect(await hasNote(id)).toBe(true)
   })
 
   if (engine === 'postgres') {
@@ -397,7 +387,7 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
   it.each([
     ['several entities', false],
     ['one entity with cascades', true],
-  ])("TypeORM's save of %s commits the rows that are queued behind a deadlock", async (_, cascades) => {
+  ])("TypeORM's save of %s rejects the rows that are queued behind a deadlock", async (_, cascades) => {
     await subject.queryRows('drop table if exists counters, panels')
     await subject.queryRows('create table panels as select 1 as id')
     await subject.queryRows('create table counters (id int primary key, n int, panelId int default 1)')
@@ -415,6 +405,6 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     await rejected
     await rival.query('rollback')
 
-    expect(await subject.queryRows('select id from counters where n = 1')).toEqual([{ id: 3 }])
+    expect(await subject.queryRows('select id from counters where n = 1')).toEqual([])
   })
 }

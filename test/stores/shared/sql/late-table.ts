@@ -1,30 +1,19 @@
-// The expected outcomes of a late write: a statement that runs after its transaction was rolled back. Most are read
-// from the table in docs/guides/orms.md. Callbacks that borrow a connection from Holdfast have additional scenarios,
-// which the guide does not show, so their outcomes are listed here.
+// The expected outcomes of a late write: a statement that runs after its transaction was rolled back. The libraries that
+// still commit one are read from the table in docs/guides/orms.md. Callbacks that borrow a connection from Holdfast have
+// additional scenarios, which the guide does not show, so their outcomes are listed here.
 import { readFileSync } from 'node:fs'
 
 export type LateWriteOutcome = 'commits' | 'rejects' | 'rolls back'
 
-export interface LateWriteRow {
-  /** The outcome of a write in a branch that outlives its transaction. */
-  readonly branch: string
-  /** The outcome of a write that is queued behind a deadlock on MySQL. */
-  readonly deadlock: string
-  readonly advice: string
-}
-
 export const readGuide = (page: string): string =>
   readFileSync(new URL(`../../../../docs/guides/${page}`, import.meta.url), 'utf8')
 
-/** Returns the table's rows, keyed by the text of their first cell without its Markdown. */
-export function readLateWriteTable(): Map<string, LateWriteRow> {
+/** Returns the first cell of each row of the table, without its Markdown. */
+export function readUnguardedCases(): string[] {
   const [, section = ''] = readGuide('orms.md').split('## Writes after a rollback')
   // Skip the header and the separator below it.
   const [, , ...lines] = /^\|.*(\n\|.*)+/m.exec(section)?.[0].split('\n') ?? []
-  const rows = lines.map((line) => line.replaceAll(/[`*]/g, '').split(/ *\| */))
-  return new Map(
-    rows.map(([, name = '', branch = '', deadlock = '', advice = '']) => [name, { branch, deadlock, advice }]),
-  )
+  return lines.map((line) => line.replaceAll(/[`*]/g, '').split(/ *\| */)[1] ?? '')
 }
 
 /** Waits for a late write. "rolls back" means that it resolved, but stored nothing. */
@@ -47,6 +36,7 @@ export type CallbackScenario =
   | 'an uppercase COMMIT between two writes'
   | 'a commit and a begin between two writes'
   | 'a failure after an inner transaction'
+  | 'a caught error of an inner rollback'
   | 'a returned array of two writes'
   | 'a returned array with a failing statement'
 
@@ -58,15 +48,22 @@ export type CallbackOutcomes = Partial<
   Record<CallbackScenario, `${'resolves' | 'rejects'}, stores ${number}${'' | ', warns'}`>
 >
 
+/** `fence.transaction` does not let its function end the transaction. */
+const REFUSED_BOUNDARIES: CallbackOutcomes = {
+  'an inner commit between two writes': 'rejects, stores 0',
+  'an uppercase COMMIT between two writes': 'rejects, stores 0',
+  'a commit and a begin between two writes': 'rejects, stores 0',
+  'a failure after an inner transaction': 'rejects, stores 0',
+  'a caught error of an inner rollback': 'rejects, stores 0',
+}
+
 const PG: CallbackOutcomes = {
   'a statement after the rollback': 'rejects, stores 0',
   'a statement after the commit': 'rejects, stores 0',
   'a late statement with a callback': 'rejects, stores 0',
   'a prepared statement after the rollback': 'rejects, stores 0',
   'a prepared statement after the commit': 'rejects, stores 0',
-  'an inner commit between two writes': 'resolves, stores 2, warns',
-  'a commit and a begin between two writes': 'resolves, stores 2',
-  'a failure after an inner transaction': 'rejects, stores 1, warns',
+  ...REFUSED_BOUNDARIES,
   'a returned array of two writes': 'resolves, stores 2',
   'a returned array with a failing statement': 'rejects, stores 0',
 }
@@ -76,6 +73,11 @@ const PG_JOURNAL: CallbackOutcomes = {
   ...PG,
   'a statement after the commit': 'resolves, stores 1',
   'a prepared statement after the commit': 'resolves, stores 1',
+  'an inner commit between two writes': 'resolves, stores 2, warns',
+  'an uppercase COMMIT between two writes': 'resolves, stores 2, warns',
+  'a commit and a begin between two writes': 'resolves, stores 2',
+  'a failure after an inner transaction': 'rejects, stores 1, warns',
+  'a caught error of an inner rollback': 'resolves, stores 0, warns',
 }
 
 const POSTGRES_JS: CallbackOutcomes = {
@@ -89,18 +91,11 @@ const POSTGRES_JS: CallbackOutcomes = {
   'a returned array with a failing statement': 'rejects, stores 0',
 }
 
-/** The guard for version 3 mistakes a lowercase `commit` for the driver's own. */
-const POSTGRES_JS_3: CallbackOutcomes = {
-  ...POSTGRES_JS,
-  'an inner commit between two writes': 'rejects, stores 1',
-  'an uppercase COMMIT between two writes': 'resolves, stores 2',
-}
-
 /** The outcomes for each callback. docs/reference/fences.md explains each one that stores a write without the fence. */
 export const CALLBACK_OUTCOMES: Readonly<Record<string, CallbackOutcomes>> = {
   'fence.transaction on pg': PG,
-  'fence.transaction on postgres.js 3': POSTGRES_JS_3,
-  'fence.transaction on postgres.js 4': POSTGRES_JS,
+  'fence.transaction on postgres.js 3': { ...POSTGRES_JS, ...REFUSED_BOUNDARIES },
+  'fence.transaction on postgres.js 4': { ...POSTGRES_JS, ...REFUSED_BOUNDARIES },
   "the journal's save on pg": PG_JOURNAL,
   "the journal's save on postgres.js": POSTGRES_JS,
   "the journal's delete on pg": PG_JOURNAL,
@@ -111,9 +106,7 @@ export const CALLBACK_OUTCOMES: Readonly<Record<string, CallbackOutcomes>> = {
     'a late statement with a callback': 'resolves, stores 1', // only `tx.connection` takes callbacks
     'a prepared statement after the rollback': 'rejects, stores 0',
     'a prepared statement after the commit': 'resolves, stores 1',
-    'an inner commit between two writes': 'rejects, stores 1',
-    'a commit and a begin between two writes': 'rejects, stores 1',
-    'a failure after an inner transaction': 'rejects, stores 1',
+    ...REFUSED_BOUNDARIES,
     'a returned array of two writes': 'resolves, stores 2',
     'a returned array with a failing statement': 'resolves, stores 1',
   },

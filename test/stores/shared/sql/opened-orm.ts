@@ -71,8 +71,16 @@ export interface Counters {
     options: { cascades: boolean },
     admit: (tx: OrmObject) => Promise<void>,
   ): Promise<void>
-  /** Loads counter 1 with MikroORM, calls `between`, and then reads `n` in a transaction with these options. */
-  readAgain(url: string, between: () => Promise<unknown>, options: { clear?: boolean }): Promise<number>
+  /**
+   * Loads counter 1 with MikroORM, calls `between`, and then reads `n` in a transaction with these options. It calls
+   * `admit` before and after the read, and in a nested transaction.
+   */
+  readAgain(
+    url: string,
+    between: () => Promise<unknown>,
+    options: { clear?: boolean },
+    admit: (tx: OrmObject) => Promise<void>,
+  ): Promise<number>
 }
 
 /** The timeout of Prisma's transactions. Tests find Prisma's timer by this unusual delay, and fire it early. */

@@ -64,11 +64,13 @@ export function defineOrmTests(names: readonly OrmName[], subject: OrmSubject): 
     })
     afterAll(() => orm?.close())
 
-    /** The write comes first, so that a rejected token has something to roll back. */
+    /** The write comes first, so that a rejected token has something to roll back. MySQL refuses that order. */
     const writeFenced = (grants: Grant | Grant[], row: string, admittingFence = fence) =>
       orm.transaction(async (tx, write) => {
+        const isAdmitFirst = subject.ormOptions().engine === 'mysql'
+        if (isAdmitFirst) await admittingFence.admit(tx, grants)
         await write(scoped(row))
-        await admittingFence.admit(tx, grants)
+        if (!isAdmitFirst) await admittingFence.admit(tx, grants)
       })
 
     async function findStoredRows(rows: readonly string[]): Promise<string[]> {

@@ -1,7 +1,7 @@
 // Tests `guardPrisma` on a real Postgres or MySQL server: no write of a transaction may commit after its rollback, and
 // Prisma's ordinary transactions must keep working.
 import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import type { LateStatementSubject } from './late-statements.js'
 import { createLockWaitHelpers, insertNoteSql, isDeadlock, makeUniqueGrant, uniqueName } from './lock-waits.js'
 import { loadOrms, PRISMA_TIMEOUT_MS } from './opened-orm.js'
@@ -54,7 +54,7 @@ export function definePrismaGuardTests(engine: 'postgres' | 'mysql', subject: La
       const token = ++lastToken
       const interruptAndUnlock = await lockTable('writes')
 
-      const failure = catchError(runFenced(db, (tx) => runNestedWrite(tx, token)))
+      const failure = catchError(db.$transaction((tx: Prisma) => runNestedWrite(tx, token)))
       await interruptAndUnlock(firePrismaTimeout)
       const error = await failure
 
@@ -155,22 +155,28 @@ export function definePrismaGuardTests(engine: 'postgres' | 'mysql', subject: La
       expect(await hasNote(keptId)).toBe(true)
     })
 
-    it.each(['admit', 'whileHeld'])('%s warns once, and only about a client without the guard', async (method) => {
-      vi.resetModules() // This copy of Holdfast has not warned yet, and has not created the guard.
-      const fence: Prisma =
+    it.each<[string, (tx: never) => unknown]>([
+      ['admit', (tx) => subject.fence.admit(tx, makeUniqueGrant())],
+      ['whileHeld', (tx) => subject.fence.whileHeld(tx, makeUniqueGrant())],
+      [
+        'onceInTransaction',
+        (tx) => onceInTransaction(tx, subject.createRecords(), { key: 'k', fingerprint: 'f' }, () => 1),
+      ],
+    ])('%s rejects a client without the guard, and names guardPrisma', async (_, call) => {
+      for (const db of [unguarded, unguarded.$extends({})])
+        await expect(db.$transaction(async (tx: never) => call(tx))).rejects.toThrow('guardPrisma(adapter)')
+    })
+
+    it('admit accepts an extended client with the guard, also from another copy of Holdfast', async () => {
+      vi.resetModules()
+      const fence =
         engine === 'postgres'
           ? (await import('../../../../src/stores/postgres/fence/fence.js')).postgresFence()
           : (await import('../../../../src/stores/mysql/fence/fence.js')).mysqlFence()
-      const warnings = captureWarnings()
 
-      const totalsAfterEachClient: number[] = []
-      for (const db of [guarded, guarded.$extends({}), unguarded.$extends({}), unguarded]) {
-        await catchError(db.$transaction((tx: Prisma) => fence[method](tx, makeUniqueGrant())))
-        const guardWarnings = warnings.filter((text) => /^HOLDFAST_UNGUARDED_PRISMA: .*guardPrisma/.test(text))
-        totalsAfterEachClient.push(guardWarnings.length)
-      }
+      const admitting = guarded.$extends({}).$transaction((tx: never) => fence.admit(tx, makeUniqueGrant()))
 
-      expect(totalsAfterEachClient).toEqual([0, 0, 1, 1])
+      await expect(admitting).resolves.toBeUndefined()
     })
 
     if (engine === 'postgres') {
@@ -202,7 +208,7 @@ export function definePrismaGuardTests(engine: 'postgres' | 'mysql', subject: La
     it('without the guard, a nested write commits after a caught deadlock', async () => {
       const token = ++lastToken
 
-      await runFenced(unguarded, (tx) => catchDeadlock(tx).then(() => runNestedWrite(tx, token)))
+      await unguarded.$transaction((tx: Prisma) => catchDeadlock(tx).then(() => runNestedWrite(tx, token)))
 
       expect(await countStoredParts(token)).toBe(3)
     })

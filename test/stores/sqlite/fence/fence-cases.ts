@@ -430,6 +430,18 @@ interface FencedUpdate {
 
 const fenceColumnCases: SqliteCase[] = [
   {
+    name: 'the predicate stores every digit of a token in a text column',
+    run(fixture) {
+      const db = openApplicationDb(fixture)
+      db.exec('CREATE TABLE note (fence TEXT); INSERT INTO note VALUES (NULL)')
+      const { set, where, value } = sqliteFence().predicate(makeGrant('k', 'a', 1_790_000_000_000_004))
+
+      db.prepare(`UPDATE note SET ${set} WHERE ${where}`).run(value, value)
+
+      assert.equal((db.prepare('SELECT fence FROM note').get() as { fence: string }).fence, '1790000000000004')
+    },
+  },
+  {
     name: 'the predicate distinguishes a write, a stale token, a missing row and a row that did not match',
     run(fixture) {
       const db = openApplicationDb(fixture)

@@ -39,6 +39,30 @@ defineOrmTests(ORMS, {
   hasNote: async (id) => hasNote(id),
 })
 
+// The tests above use Prisma's libsql adapter without the guard, because that adapter rejects late statements itself.
+it('admit and onceInTransaction require guardPrisma around any other adapter of Prisma', async () => {
+  const fence = sqliteFence({ table: 'prisma_fence' })
+  const grant = { key: 'prices', claim: 'a', holder: 'a', token: 1 }
+  async function openPrisma(isUnguarded: boolean) {
+    const orm = await (await loadOrms()).Prisma({ engine: 'sqlite', url: path, isUnguarded })
+    onTestFinished(async () => void (await orm.close()))
+    Object(orm.db)._engineConfig.adapter.adapterName = '@prisma/adapter-better-sqlite3'
+    return orm
+  }
+  const unguarded = await openPrisma(true)
+  const guarded = await openPrisma(false)
+  await fence.install(unguarded.db)
+
+  await expect(unguarded.transaction(async (tx) => fence.admit(tx, grant))).rejects.toThrow('guardPrisma(adapter)')
+  await expect(
+    unguarded.transaction(async (tx) =>
+      onceInTransaction(tx, sqliteTransactionRecords(), { key: 'k', fingerprint: 'f' }, () => 1),
+    ),
+  ).rejects.toThrow('guardPrisma(adapter)')
+
+  await guarded.transaction(async (tx) => fence.admit(tx, grant))
+})
+
 describe.each([
   ['Drizzle', 'synchronousDrizzle'],
   ['Drizzle 1', 'synchronousDrizzle1'],

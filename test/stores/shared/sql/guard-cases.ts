@@ -1,0 +1,179 @@
+// The rest of what the connection guard does on Postgres or MySQL (late-statements.ts has the late writes themselves):
+// inner transactions, the setups that it refuses, and correct programs that it must leave alone.
+import { Kysely, MysqlDialect, PostgresDialect } from 'kysely'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { deferred } from '../../../../src/core/deferred.js'
+import { createLeases } from '../../../../src/index.js'
+import type { Grant } from '../../../../src/protocol/contract.js'
+import { memoryStore } from '../../../../src/stores/memory/index.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { BRANCH_FAILURE } from './callback-cases.js'
+import type { LateStatementSubject } from './late-statements.js'
+import { createLockWaitHelpers, insertNoteSql, makeUniqueGrant, uniqueName } from './lock-waits.js'
+import { LATEST_FOLDER, loadOrms } from './opened-orm.js'
+
+// biome-ignore lint/suspicious/noExplicitAny: a connection of either pg or mysql2
+type Connection = any
+
+export function defineGuardTests(engine: 'postgres' | 'mysql', subject: LateStatementSubject): void {
+  const { fence } = subject
+  const { hasNote, waitForRowLockWait } = createLockWaitHelpers(engine, subject)
+  const runFenced = (work: (tx: Connection) => Promise<unknown>, grant = makeUniqueGrant()) =>
+    fence.transaction(subject.pool() as never, grant, work)
+  const borrow = (pool: Connection): Promise<Connection> => (engine === 'mysql' ? pool.getConnection() : pool.connect())
+
+  describe('inside fence.transaction', () => {
+    it('an inner transaction of Drizzle is rolled back with the fenced one', async () => {
+      const id = uniqueName()
+      const { drizzleOn } = await loadOrms()
+
+      const transaction = runFenced(async (tx) => {
+        await drizzleOn(engine, tx as never).transaction(async (_, write) => write(id))
+        throw BRANCH_FAILURE
+      })
+
+      await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+      expect(await hasNote(id)).toBe(false)
+    })
+
+    it('a failed inner transaction of Drizzle undoes only its own writes', async () => {
+      const [beforeId, undoneId, afterId] = [uniqueName(), uniqueName(), uniqueName()]
+      const { drizzleOn } = await loadOrms()
+
+      await runFenced(async (tx) => {
+        const db = drizzleOn(engine, tx as never)
+        await db.write(beforeId)
+        const failing = db.transaction(async (_, write) => write(undoneId).then(() => Promise.reject(BRANCH_FAILURE)))
+        await expect(failing).rejects.toBe(BRANCH_FAILURE)
+        await db.transaction(async (_, write) => write(afterId))
+      })
+
+      expect(await Promise.all([beforeId, undoneId, afterId].map(hasNote))).toEqual([true, false, true])
+    })
+
+    it('an inner transaction with options rejects, and names the way out', async () => {
+      await expect(runFenced((tx) => tx.query('start transaction read write'))).rejects.toThrow('without options')
+    })
+
+    it("Drizzle 1's drizzle(tx) uses the fenced connection instead of opening a pool", async () => {
+      const { clientOfDrizzleOn } = await import(new URL('drizzle1.ts', LATEST_FOLDER).href)
+
+      expect(await runFenced(async (tx) => clientOfDrizzleOn(engine, tx) === tx)).toBe(true)
+    })
+  })
+
+  describe("on the application's own connection", () => {
+    async function beginFenced(tx: Connection): Promise<void> {
+      await tx.query('begin')
+      await fence.admit(tx as never, makeUniqueGrant())
+    }
+
+    it.each(['commit', 'rollback'])('a write after an awaited %s is stored, and the guard is gone', async (end) => {
+      const id = uniqueName()
+      const tx: Connection = await subject.connect()
+      const { query } = tx.connection?.promise ? tx.connection : tx
+
+      await beginFenced(tx)
+      await tx.query(end)
+      await tx.query(insertNoteSql(id))
+
+      expect(await hasNote(id)).toBe(true)
+      expect((tx.connection?.promise ? tx.connection : tx).query).toBe(query)
+    })
+
+    it('statements that are not awaited before the release still commit in order', async () => {
+      const ids = [uniqueName(), uniqueName()]
+      const tx = await borrow(subject.pool())
+      await beginFenced(tx)
+
+      const sent = [...ids.map(insertNoteSql), 'commit'].map((sql) => tx.query(sql))
+      tx.release()
+      await Promise.all(sent)
+
+      expect(await Promise.all(ids.map(hasNote))).toEqual([true, true])
+    })
+
+    it('during the rollback, a write rejects while another statement passes', async () => {
+      const tx: Connection = await subject.connect()
+      await beginFenced(tx)
+
+      const outcomes = await Promise.allSettled(
+        ['rollback', insertNoteSql(uniqueName()), 'select 1'].map((sql) => tx.query(sql)),
+      )
+
+      expect(outcomes.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
+    })
+
+    it("the pool's next borrower can write after a rollback", async () => {
+      const id = uniqueName()
+      const pool: Connection = subject.pool()
+      const tx = await borrow(pool)
+      await beginFenced(tx)
+
+      await tx.query('rollback')
+      tx.release()
+      await pool.query(insertNoteSql(id))
+
+      expect(await hasNote(id)).toBe(true)
+    })
+  })
+
+  it('admit rejects a transaction of a Kysely that keeps writing after its rollback', async () => {
+    const pool = Object(subject.pool())
+    const db = new Kysely({
+      dialect: engine === 'mysql' ? new MysqlDialect({ pool: pool.pool }) : new PostgresDialect({ pool }),
+    })
+
+    const admitting = db.transaction().execute((tx) => {
+      // Before 0.28.11, a transaction has the same kind of executor as the main object.
+      Object.assign(tx, { getExecutor: () => Object(db).getExecutor() })
+      return fence.admit(tx as never, makeUniqueGrant())
+    })
+
+    await expect(admitting).rejects.toThrow('Kysely 0.28.11 or newer')
+  })
+
+  describe('requests that adopt one grant', () => {
+    /** Returns the grants of two requests. The fence already has their token, so unadopted grants would share its lock. */
+    async function adoptTwice(): Promise<[Grant, Grant]> {
+      const leases = createLeases({ store: memoryStore(), ttlMs: 3_600_000 })
+      onTestFinished(() => leases.close())
+      const saved = (await leases.acquire(uniqueName(), { renew: false })).detach()
+      await fence.transaction(subject.pool() as never, saved)
+      const adopt = async () => (await leases.adopt({ ...saved })).detach()
+      return [await adopt(), await adopt()]
+    }
+
+    const waitForFenceLockWait = () =>
+      engine === 'mysql'
+        ? waitForRowLockWait()
+        : waitUntil(
+            'a transaction waits',
+            async () => (await subject.queryRows('select from pg_locks where not granted')).length > 0,
+          )
+
+    it('take turns, so that the second sees the write of the first', async () => {
+      const id = uniqueName()
+      const [firstGrant, secondGrant] = await adoptTwice()
+      const firstAdmitted = deferred()
+      const second = firstAdmitted.promise.then(() => runFenced(() => hasNote(id), secondGrant))
+
+      await runFenced(async (tx) => {
+        firstAdmitted.resolve()
+        await Promise.race([second, waitForFenceLockWait()])
+        await tx.query(insertNoteSql(id))
+      }, firstGrant)
+
+      expect(await second).toBe(true)
+    })
+
+    it('reject one fence.transaction inside another instead of waiting forever', async () => {
+      const [grant] = await adoptTwice()
+      const pool = subject.pool() as never
+
+      const nested = fence.transaction(pool, grant, () => fence.transaction(pool, grant))
+
+      await expect(nested).rejects.toThrow('inside another one')
+    })
+  })
+}
