@@ -12,6 +12,10 @@ declare
   before bigint := (to_jsonb(old)->>tg_argv[0])::bigint;
   after bigint := (to_jsonb(new)->>tg_argv[0])::bigint;
 begin
+  if after is null and to_jsonb(new)->tg_argv[0] is null then
+    raise exception 'the fence trigger of % cannot find its column %', tg_table_name, tg_argv[0]
+      using errcode = '42703', hint = 'run the SQL of fence.trigger again with the new name of the column, or drop the trigger holdfast_fence';
+  end if;
   if before is not null and (after is null or after < before) then
     raise exception 'stale token %: this row of % has been written under token %', after, tg_table_name, before
       using errcode = 'HF001', hint = 'a later holder of the lease has written: stop this work';
