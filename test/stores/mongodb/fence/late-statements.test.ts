@@ -4,14 +4,13 @@ import { Schema } from 'mongoose'
 import { expect, it } from 'vitest'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { replicaSetUrl } from '../../../servers/mongodb.js'
-import { observeLateWrite, readLateWriteTable } from '../../shared/sql/late-table.js'
+import { observeLateWrite } from '../../shared/sql/late-table.js'
 import { makeGrant, mongodbFixtureForSuite, uniqueName } from '../harness.js'
 
 const fixture = mongodbFixtureForSuite()
-const documentedOutcome = readLateWriteTable().get('Mongoose')?.branch
 
 it.each([false, true])(
-  `Mongoose ${documentedOutcome} a write that outlives its transaction, with transactionAsyncLocalStorage: %s`,
+  `Mongoose rejects a write that outlives its transaction, with transactionAsyncLocalStorage: %s`,
   async (transactionAsyncLocalStorage) => {
     const { mongoose, connection } = fixture.createMongoose({ transactionAsyncLocalStorage })
     // With one connection, the abort runs between two writes of the branch.
@@ -33,7 +32,7 @@ it.each([false, true])(
     await expect(transaction).rejects.toBe(failure)
 
     const isStored = async () => (await Note.countDocuments()) > 0
-    expect(await observeLateWrite(writesDuringRollback, isStored)).toBe(documentedOutcome)
-    expect(await observeLateWrite(writeAfterRollback, isStored)).toBe(documentedOutcome)
+    expect(await observeLateWrite(writesDuringRollback, isStored)).toBe('rejects')
+    expect(await observeLateWrite(writeAfterRollback, isStored)).toBe('rejects')
   },
 )
