@@ -1,5 +1,5 @@
-// Checks the Mongoose row of the table "Writes after a rollback" in docs/guides/orms.md. One branch of a `Promise.all`
-// fails a transaction, while a second keeps writing during the rollback, and a third writes after it.
+// A write of Mongoose that outlives its transaction must reject. One branch of a `Promise.all` fails the transaction,
+// while a second keeps writing during the rollback, and a third writes after it.
 import { Schema } from 'mongoose'
 import { expect, it } from 'vitest'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
@@ -10,7 +10,7 @@ import { makeGrant, mongodbFixtureForSuite, uniqueName } from '../harness.js'
 const fixture = mongodbFixtureForSuite()
 
 it.each([false, true])(
-  `Mongoose rejects a write that outlives its transaction, with transactionAsyncLocalStorage: %s`,
+  'Mongoose rejects a write that outlives its transaction, with transactionAsyncLocalStorage: %s',
   async (transactionAsyncLocalStorage) => {
     const { mongoose, connection } = fixture.createMongoose({ transactionAsyncLocalStorage })
     // With one connection, the abort runs between two writes of the branch.
