@@ -59,10 +59,10 @@ function openPostgresJs(sent: SentStatement[]): RecordingClient {
 
 /**
  * Whether a statement reads or changes rows. That excludes transaction control, the installation, table locks, LISTEN,
- * and the query with which postgres.js fetches the server's types.
+ * the query with which postgres.js fetches the server's types, and the empty one before the guard closes a connection.
  */
 const isDataStatement = ({ text }: SentStatement) =>
-  !/^(begin|commit|rollback|do|create|lock|listen) ?|pg_catalog.pg_type/i.test(text)
+  text !== '' && !/^(begin|commit|rollback|do|create|lock|listen) ?|pg_catalog.pg_type/i.test(text)
 
 const runTwice = async (operation: () => Promise<unknown>) => {
   await operation()
