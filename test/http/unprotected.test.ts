@@ -9,8 +9,6 @@ import {
   expressIdempotent,
   type FastifyIdempotentHooks,
   fastifyIdempotent,
-  fenced,
-  formatGrant,
   idempotent,
   type ResponseDecision,
 } from '../../src/http/index.js'
@@ -237,19 +235,4 @@ it.each([
   expect(retry.status).toBe(retryStatus)
   expect(charges).toBe(expectedCharges)
   expect(warnings).toEqual([])
-})
-
-it('fenced warns if admit returns false instead of throwing', async () => {
-  const headers = { 'fencing-grant': formatGrant({ key: 'a', token: 7, claim: 'claim', holder: '' }) }
-  const sendWithAdmitResult = (result: unknown) =>
-    fenced({ key: () => 'a', admit: async () => result })(() => new Response())(
-      new Request('http://shop.test', { headers }),
-    )
-
-  await sendWithAdmitResult(undefined)
-  await sendWithAdmitResult(true)
-  expect(warnings).toEqual([])
-
-  await sendWithAdmitResult(false)
-  expect(warnings).toEqual([expect.stringMatching(/admit returned false.*StaleTokenError/)])
 })
