@@ -190,7 +190,7 @@ it('a first installation reports no repair if the store has already tested its w
   expect(repairWarnings).toEqual([])
 })
 
-it('version 1 tables are upgraded to support a limit, with a warning only if the meta table was dropped', async () => {
+it('version 1 tables are upgraded, with a warning only if the meta table was dropped', async () => {
   const version1Sql = readFileSync(new URL('golden/version-1.sql', import.meta.url), 'utf8')
   const noDamage = 'select'
 
