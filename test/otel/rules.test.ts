@@ -15,7 +15,6 @@ const skippedThenSucceeded: Series = {
 /**
  * At `minute`, `alert` must be firing, and no other. The test completes each series name with the prefix `holdfast_`,
  * more labels and the closing brace. `$` stands for the unit that the OpenTelemetry Collector adds.
- * The cases without `task_active` are also what Holdfast 0.3 reports.
  */
 // biome-ignore format: a table
 const CASES: [situation: string, minute: number, alert: string | undefined, series: Series][] = [
@@ -34,16 +33,12 @@ const CASES: [situation: string, minute: number, alert: string | undefined, seri
     'schedule_skips_total{error_type="too-late"': '0x20',
     'schedule_skips_total{error_type="still-running"': '0+1x20',
   }],
-  ['no leader for three minutes', 6, undefined, { 'lease_held{holdfast_kind="leader"': '1x2 0x10' }],
-  ['no leader for six minutes', 9, 'NoLeader', { 'lease_held{holdfast_kind="leader"': '1x2 0x10' }],
-  ['the leader is in another job', 20, undefined, { 'lease_held{holdfast_kind="leader"': '0x20', 'task_active{instance="a"': '1x20' }],
+  ['no leader for one minute', 6, undefined, { [problemSeries('No leader')]: '0x2 1 0x10' }],
   ['the store shows no leader', 9, 'NoLeader', { [problemSeries('No leader')]: '1x10' }],
   ['the store shows no owner', 9, 'NoOwner', { [problemSeries('No owner')]: '1x10' }],
   ['the only worker is gone', 20, 'NoWorker', { 'task_active{instance="a"': '1x10 stale' }],
   ['the task was stopped', 20, 'NoWorker', { 'task_active{instance="a"': '1x10 0x10' }],
   ['the task was stopped, and its process keeps running', 20, 'NoWorker', { 'task_active{holdfast_kind="schedule"': '1x10 0x10', 'lease_held{holdfast_kind="schedule"': '0x20' }],
-  ['a rollback to 0.3 leaves a leader', 20, undefined, { 'task_active{instance="a"': '1x10 stale', 'lease_held{holdfast_kind="leader",instance="b"': '1x20' }],
-  ['a rollback to 0.3 leaves an idle schedule', 20, undefined, { 'task_active{instance="a"': '1x10 stale', 'lease_held{holdfast_kind="schedule",instance="b"': '0x20' }],
   ['a job runs during its pause', 5, 'PauseIgnored', { [problemSeries('Pause ignored')]: '1x5', 'schedule_paused{instance="a"': '1x5' }],
   ['a deploy replaces the worker', 20, undefined, { 'task_active{instance="a"': '1x10 stale', 'task_active{instance="b"': '_x13 1x10' }],
   ['the worker of a paused schedule is gone', 20, 'NoWorker', { 'task_active{instance="a"': '1x10 stale', 'schedule_paused{instance="a"': '0x5 1x4 stale' }],
@@ -81,7 +76,6 @@ const CASES: [situation: string, minute: number, alert: string | undefined, seri
   ['a requested run waits during a pause', 5, 'RunMissed', { [problemSeries('Run missed')]: '1x5', 'schedule_paused{instance="a"': '1x5' }],
   ['a run was skipped over an hour ago', 75, undefined, { 'schedule_skips_total{error_type="too-late"': '1x80' }],
   ['a run was skipped before a pause', 5, undefined, { 'schedule_skips_total{error_type="too-late"': '1x5', 'schedule_paused{instance="a"': '1x5' }],
-  ['six terms have ended', 15, 'LeaderKeepsChanging', { 'lease_hold_duration$_count{holdfast_kind="leader"': '0x10 6x10' }],
   ['six terms have ended as intended', 15, undefined, { 'lease_hold_duration$_count{holdfast_kind="leader"': '0x10 6x10', 'task_active{instance="a"': '1x20' }],
   ['the store shows many changes of leader', 5, 'LeaderKeepsChanging', { [problemSeries('Leader keeps changing')]: '1x5' }],
   ['renewals are late', 15, 'RenewalsLate', { 'lease_renewal_remaining_bucket{le="0.25"': '0x10 4x10' }],

@@ -9,7 +9,6 @@ import { postgresFence } from '../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { PostgresFixture } from '../../stores/postgres/harness.js'
 import { ORMS_FOLDER } from '../../stores/shared/sql/opened-orm.js'
-import * as copiedAdapters from '../adapters/copied-adapters.js'
 import { recordTransactionEnds } from '../adapters/transaction-ends.js'
 import { Gate, LONG_TIMEOUT_MS, openCache } from '../helpers.js'
 import {
@@ -69,11 +68,8 @@ describe.each(AMBIENT_LIBRARIES)('the cache with %s', (libraryName) => {
     return { id, cache, prices, updateRow, startOtherRequest, reportedCommits }
   }
 
-  describe.each([
-    ['the exported adapter', exportedAdapters],
-    ['a copied adapter', copiedAdapters],
-  ])('and %s', (_, factories) => {
-    const setUp = (options?: NamespaceOptions<number, unknown>) => setUpWith(createAdapter(factories), options)
+  describe('and its adapter', () => {
+    const setUp = (options?: NamespaceOptions<number, unknown>) => setUpWith(createAdapter(exportedAdapters), options)
 
     it('serves a write that is rolled back only to its own transaction', async () => {
       const { id, prices, updateRow, startOtherRequest, reportedCommits } = setUp()
@@ -199,16 +195,12 @@ describe.each(AMBIENT_LIBRARIES)('the cache with %s', (libraryName) => {
   })
 
   it.each([true, false])(
-    'reports the end of a transaction to several caches with shared, separate and copied adapters (commits: %s)',
+    'reports the end of a transaction to several caches with shared and separate adapters (commits: %s)',
     async (commits) => {
       const sharedAdapter = createAdapter(exportedAdapters)
-      const setups = [
-        createAdapter(copiedAdapters),
-        sharedAdapter,
-        sharedAdapter,
-        createAdapter(exportedAdapters),
-        createAdapter(copiedAdapters),
-      ].map((adapter) => setUpWith(adapter))
+      const setups = [sharedAdapter, sharedAdapter, createAdapter(exportedAdapters)].map((adapter) =>
+        setUpWith(adapter),
+      )
 
       const transaction = library.transactional(async () => {
         for (const { updateRow, prices, id } of setups) await updateRow('cents = 400').then(() => prices.get(id))

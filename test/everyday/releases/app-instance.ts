@@ -8,7 +8,6 @@ import pg from 'pg'
 import type { FenceEvent } from '../../../src/fence/wait-monitor.js'
 import type { Records } from '../../../src/idempotency/index.js'
 import type { Grant } from '../../../src/index.js'
-import { ROOT } from '../../runner/projects.js'
 import type { StoreKind } from '../feature.js'
 import { type Servers, serverUrl } from '../servers.js'
 import { STORE_MODULE_PATH } from './builds.js'
@@ -105,7 +104,6 @@ export async function openInstance(root: string, holder: string, kind: StoreName
   return {
     api,
     holder,
-    isThisVersion: root === ROOT,
     store,
     leases,
     cache,

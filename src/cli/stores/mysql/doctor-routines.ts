@@ -30,8 +30,7 @@ export async function proceduresFinding(
 /** Before Holdfast 2.0, the procedures did not test `read_only`. False if this user may not read them. */
 async function ignoresReadOnly(catalog: Executor, { procedureName }: StoreNames): Promise<boolean> {
   for (const name of ['acquire', 'renew']) {
-    const body =
-      (await readStoredBody(catalog, procedureName(name))) ?? (await readStoredBody(catalog, procedureName(name, 1)))
+    const body = await readStoredBody(catalog, procedureName(name))
     if (body?.includes('read_only') === false) return true
   }
   return false

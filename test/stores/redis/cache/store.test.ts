@@ -300,13 +300,12 @@ describe('commands and keys in Redis', () => {
     expect(await versionOf(taggedRows.get(1))).toBe(2)
   })
 
-  it('the first load with a tag is discarded if Holdfast 0.2 invalidates any tag during the load', async () => {
+  it('the first load with a tag is discarded if an unknown tag is invalidated during the load', async () => {
     const { port, cache, table, rowOptions } = await setUp()
     const taggedRows = cache.namespace('tagged', { ...rowOptions, tags: () => ['all'] })
-    // Holdfast 0.2 increments the tag counter without recording which tag it has invalidated.
-    const invalidateLikeOldVersion = () => redisCli(port, 'incr', 'holdfast:cache:{meta}:tags')
+    const incrementTagCounter = () => redisCli(port, 'incr', 'holdfast:cache:{meta}:tags')
 
-    await taggedRows.get(1, (id) => invalidateLikeOldVersion().then(() => table.load(id)))
+    await taggedRows.get(1, (id) => incrementTagCounter().then(() => table.load(id)))
 
     expect(taggedRows.stats.discardedLoads).toBe(1)
   })

@@ -1,11 +1,10 @@
 // The store's time is the wall clock plus an offset in the file. Each case starts just after the wall clock was set
 // back by an hour. The store notices that, and raises the offset, only when it uses a key that was written before the
-// jump. Leases and records that were created in between must not expire early, also for a process of Holdfast 1.6.0.
+// jump. Leases and records that were created in between must not expire early.
 import assert from 'node:assert/strict'
 import { systemClock } from '../../../../src/core/clock.js'
 import { sqliteRecords } from '../../../../src/stores/sqlite/index.js'
 import { createFaultyDriver, makeAcquireRequest, type SqliteCase, type SqliteFixture } from '../harness.js'
-import { createOlderProcess } from './release-1.6.js'
 
 const HOUR_MS = 3_600_000
 const TTL_MS = 30_000
@@ -35,7 +34,6 @@ async function setClockBack({ createStore, connect, path, Database }: SqliteFixt
     /** The SQL that `records` has run. */
     recordStatements,
     acquire,
-    olderProcess: createOlderProcess(db, clock, TTL_MS),
     advance: (ms: number) => (wallMs += ms),
     /** Uses a key from before the jump, so that the store notices the jump. */
     raiseOffset: () => acquire('earlier', 'b'),
@@ -58,42 +56,23 @@ const afterClockJump = (name: string, run: (fixture: ClockJumpFixture) => Promis
 
 export const clockOffsetCases: readonly SqliteCase[] = [
   ...[1, 2].map((limit) =>
-    afterClockJump(
-      `new leases with a limit of ${limit} last exactly their TTL, also for 1.6.0 (G1)`,
-      async (fixture) => {
-        for (let i = 0; i < limit; i++) await fixture.acquire('k', `holder ${i}`, limit)
-        await fixture.raiseOffset()
-
-        fixture.advance(TTL_MS - 1)
-        assert.equal(await fixture.acquire('k', 'rival', limit), 'held')
-        assert.equal(fixture.olderProcess.acquire('k'), false)
-
-        fixture.advance(1)
-        assert.equal(await fixture.acquire('k', 'rival', limit), 'granted')
-      },
-    ),
-  ),
-  afterClockJump('a new lease of 1.6.0 stays held, and can be renewed (G1)', async (fixture) => {
-    assert.ok(fixture.olderProcess.acquire('k'))
-    await fixture.raiseOffset()
-
-    assert.equal(await fixture.acquire('k', 'rival'), 'held')
-    assert.ok(fixture.olderProcess.renew('k'))
-  }),
-  afterClockJump(
-    'leases from before the jump expire on time, and 1.6.0 does not raise the offset again',
-    async (fixture) => {
+    afterClockJump(`new leases with a limit of ${limit} last exactly their TTL (G1)`, async (fixture) => {
+      for (let i = 0; i < limit; i++) await fixture.acquire('k', `holder ${i}`, limit)
       await fixture.raiseOffset()
 
-      fixture.advance(TTL_MS)
-      for (const key of ['dead', 'dead and shared']) assert.equal((await fixture.store.inspect(key))?.state, 'free')
+      fixture.advance(TTL_MS - 1)
+      assert.equal(await fixture.acquire('k', 'rival', limit), 'held')
 
-      // If 1.6.0 raised the offset when it takes the old key, the new lease on `k` would expire.
-      await fixture.acquire('k', 'a')
-      assert.ok(fixture.olderProcess.acquire('dead'))
-      assert.equal(fixture.olderProcess.acquire('k'), false)
-    },
+      fixture.advance(1)
+      assert.equal(await fixture.acquire('k', 'rival', limit), 'granted')
+    }),
   ),
+  afterClockJump('leases from before the jump expire on time', async (fixture) => {
+    await fixture.raiseOffset()
+
+    fixture.advance(TTL_MS)
+    for (const key of ['dead', 'dead and shared']) assert.equal((await fixture.store.inspect(key))?.state, 'free')
+  }),
   afterClockJump('damaged rows do not keep other leases from being extended', async (fixture) => {
     for (const key of ['a', 'b', 'c', 'k']) await fixture.acquire(key, 'a', 2)
     // The rows get invalid JSON, JSON without a list of holders, and an invalid queue with a token above 2^53.
@@ -104,22 +83,17 @@ export const clockOffsetCases: readonly SqliteCase[] = [
 
     assert.equal(await fixture.acquire('k', 'rival'), 'held')
   }),
-  afterClockJump('new idempotency runs and results keep their remaining time, also those of 1.6.0', async (fixture) => {
+  afterClockJump('new idempotency runs and results keep their remaining time', async (fixture) => {
     // A running record must be extended even if its retention is far longer than the jump.
     await fixture.begin('running', 'a', 1_000 * HOUR_MS)
     await fixture.begin('done', 'a')
     await fixture.finish('done', 'a')
-    assert.ok(fixture.olderProcess.begin('older running'))
-    assert.ok(fixture.olderProcess.begin('older done'))
-    assert.ok(fixture.olderProcess.finish('older done'))
     await fixture.raiseOffset()
 
-    for (const key of ['running', 'done', 'older running', 'older done']) {
+    for (const key of ['running', 'done']) {
       assert.equal((await fixture.records.inspect(key))?.remainingMs, TTL_MS)
-      const expectedState = key.replace('older ', '')
-      assert.equal(await fixture.begin(key, 'b'), expectedState)
+      assert.equal(await fixture.begin(key, 'b'), key)
     }
-    assert.ok(fixture.olderProcess.finish('older running'))
   }),
   afterClockJump('a stored result loses at most 1% of its retention', async (fixture) => {
     for (const hours of [99, 100]) {
@@ -131,28 +105,25 @@ export const clockOffsetCases: readonly SqliteCase[] = [
     // The result with 99 hours is extended. The one with 100 hours is not, and so loses the hour of the jump.
     for (const key of ['99', '100']) assert.equal((await fixture.records.inspect(key))?.remainingMs, 99 * HOUR_MS)
   }),
-  ...['this release', '1.6.0'].flatMap((release) => [
-    afterClockJump(`a new idempotency run uses the offset that ${release} has raised`, async (fixture) => {
-      await (release === '1.6.0' ? fixture.olderProcess.acquire('earlier') : fixture.raiseOffset())
+  afterClockJump('a new idempotency run uses the raised offset', async (fixture) => {
+    await fixture.raiseOffset()
 
-      await fixture.begin('k', 'a')
-      assert.equal(await fixture.begin('k', 'b'), 'running')
+    await fixture.begin('k', 'a')
+    assert.equal(await fixture.begin('k', 'b'), 'running')
 
-      // Only the slow path writes with REPLACE.
-      fixture.recordStatements.length = 0
-      await fixture.finish('k', 'a')
-      assert.ok(
-        !fixture.recordStatements.some((sql) => sql.startsWith('REPLACE')),
-        'the fast path should be in use again',
-      )
-    }),
-    afterClockJump(`a result is stored with the offset that ${release} has raised`, async (fixture) => {
-      // The retention outlasts the jump, because 1.6.0 extends no record when it raises the offset.
-      await fixture.begin('k', 'a', 2 * HOUR_MS)
-      await (release === '1.6.0' ? fixture.olderProcess.acquire('earlier') : fixture.raiseOffset())
+    // Only the slow path writes with REPLACE.
+    fixture.recordStatements.length = 0
+    await fixture.finish('k', 'a')
+    assert.ok(
+      !fixture.recordStatements.some((sql) => sql.startsWith('REPLACE')),
+      'the fast path should be in use again',
+    )
+  }),
+  afterClockJump('a result is stored with the raised offset', async (fixture) => {
+    await fixture.begin('k', 'a', 2 * HOUR_MS)
+    await fixture.raiseOffset()
 
-      await fixture.finish('k', 'a')
-      assert.equal(await fixture.begin('k', 'b'), 'done')
-    }),
-  ]),
+    await fixture.finish('k', 'a')
+    assert.equal(await fixture.begin('k', 'b'), 'done')
+  }),
 ]
