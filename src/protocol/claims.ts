@@ -3,8 +3,8 @@
 
 /**
  * A candidate appends this suffix to its claim. Monitoring recognises a leader's lease by it, and a store that polls
- * recognises a standby. Other stores and older versions of Holdfast treat a claim as opaque text. The lease's `meta`
- * cannot carry the mark, because `meta` belongs to the user.
+ * recognises a standby. Other stores treat a claim as opaque text. The lease's `meta` cannot carry the mark,
+ * because `meta` belongs to the user.
  */
 export const LEADER_CLAIM_SUFFIX = '.leader'
 

@@ -36,8 +36,8 @@ export interface Engine {
   hasNote(id: string): Promise<boolean>
   /** Opens the plain driver, as the usual user or as one that may use only the tables. */
   driver(options?: { readonly user?: 'first' | 'second'; readonly max?: number }): Client
-  /** The check of Holdfast 0.3.0. */
-  legacyAdmit(tx: never, grant: Grant): Promise<unknown>
+  /** A check that takes only the row lock, as `fence.statement` does. */
+  admitWithRowLock(tx: never, grant: Grant): Promise<unknown>
   /** Statements that limit the transaction's lock waits to 3 s, each with the message of its error. */
   readonly lockTimeoutStatements: readonly (readonly [sql: string, message: RegExp])[]
   /** A query for the lock timeout. */
@@ -287,7 +287,7 @@ export function defineEntryPointTests(
       },
     ],
     [
-      'a transaction of Holdfast 0.3.0 is reported but not ended, and a connection that has left the fence stays open',
+      'a transaction with only the row lock is reported but not ended, and a connection that has left the fence stays open',
       async () => {
         const client = openDriver()
         const singleConnection = openDriver({ max: 1 })
@@ -299,7 +299,7 @@ export function defineEntryPointTests(
         const unrelated = await otherResource.stall((work) => otherResource.runFenced(0, work))
 
         const legacyHolder = await stall((work) =>
-          client.transaction((tx, write) => engine.legacyAdmit(tx, grantFor(1)).then(() => work(tx, write))),
+          client.transaction((tx, write) => engine.admitWithRowLock(tx, grantFor(1)).then(() => work(tx, write))),
         )
         const nextHolder = runFenced(2)
         expect(await waitForReport('other-transaction', OVERDUE_MS, legacyHolder.connection)).toMatchObject({
@@ -312,7 +312,9 @@ export function defineEntryPointTests(
         expect(await legacyHolder.resume()).toBe('fulfilled, written')
         expect(await unrelated.resume()).toBe('fulfilled, written')
         await nextHolder
-        await expect(client.transaction((tx) => engine.legacyAdmit(tx, grantFor(1)))).rejects.toThrow(StaleTokenError)
+        await expect(client.transaction((tx) => engine.admitWithRowLock(tx, grantFor(1)))).rejects.toThrow(
+          StaleTokenError,
+        )
         expect(events.filter(({ type }) => type === 'transaction-ended')).toEqual([])
       },
     ],

@@ -35,7 +35,7 @@ export const SOAK_PARTS = {
     path: /simulation|parsers|\/(plan|limit|indexed)\.|sqlite\/drivers/,
   },
   releases: {
-    about: 'earlier releases beside this version on every store, and the installation from git',
+    about: 'the previous release beside this version on every store, and the installation from git',
     path: /^test\/everyday\/releases\//,
   },
   everyday: { about: 'the everyday events on the stores that the full run leaves out', path: /^test\/everyday\// },

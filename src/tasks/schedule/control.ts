@@ -2,7 +2,7 @@
 // the job's processes through its control record, which they poll under the key `<name>#ctrl`.
 //
 // It is separate from the progress record (`<name>#last`), where an operator's write would make a running job's
-// compare-and-set fail when it saves its outcome. Older versions would also overwrite the instructions there.
+// compare-and-set fail when it saves its outcome.
 import { isPermanent } from '../../core/errors.js'
 import type { Json } from '../../protocol/contract.js'
 import { timestampOrUndefined } from '../health/stored-text.js'
@@ -28,9 +28,7 @@ export type ControlRecord = {
    *   a past run that has already succeeded    that run's time  repeatedAt
    */
   readonly requestedAt?: number | undefined
-  /** Holdfast 0.4.0 erases this field, but still starts the right run. */
   readonly retriedAt?: number | undefined
-  /** Holdfast 1.0.0 does not know this field, and sees a plain request. */
   readonly repeatedAt?: number | undefined
 
   /**

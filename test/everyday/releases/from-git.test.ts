@@ -1,5 +1,5 @@
-// Earlier releases were installed with `git+file:`, which has to keep working. npm takes minutes to build the package
-// that way, so only the soak runs this test.
+// An installation with `git+file:` has to keep working. npm takes minutes to build the package that way, so
+// only the soak runs this test.
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, it } from 'vitest'

@@ -1,5 +1,5 @@
-// `doctor` for Postgres tables without a primary key. A restore cannot add a key if a row was inserted twice, which
-// Holdfast 0.3 did while the restore was loading the table. The finding includes SQL that removes the duplicates.
+// `doctor` for Postgres tables without a primary key. A restore cannot add a key if a row was inserted twice while
+// it was loading the table. The finding includes SQL that removes the duplicates.
 import { quoteLiteral, type StoreNames } from '../../../stores/postgres/driver/names.js'
 import { primaryKeysByTable } from '../../../stores/postgres/leases/schema.js'
 import { type Finding, finding, problem } from '../../doctor/finding.js'

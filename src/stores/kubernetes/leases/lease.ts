@@ -36,8 +36,8 @@ const TOKENS_PER_SECOND = 2 ** 21
 /** `leaseTransitions` is an int32. */
 const TRANSITIONS_MAX = 2 ** 31 - 1
 /**
- * When `leaseTransitions` would overflow, it is set back to this value. Holdfast 0.1.0 may use the same Lease and
- * ignores `CARRIED_ANNOTATION`, so at 0 it would repeat old tokens. At this value it refuses to grant, which is safe.
+ * When `leaseTransitions` would overflow, it is set back to this value. The value is part of the stored format,
+ * together with `CARRIED_ANNOTATION`.
  *
  * Deleting the Lease would also avoid the overflow, but would need the permission to delete, and would lose the
  * holder's `meta` and the withdrawn claims.

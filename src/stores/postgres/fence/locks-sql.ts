@@ -1,6 +1,5 @@
-// The locks of the fence's check, as SQL expressions. The lock on the resource's row is enough to reject stale writes,
-// also beside older versions of Holdfast. But a new lease holder could wait for it forever. Three kinds of advisory
-// lock prevent that:
+// The locks of the fence's check, as SQL expressions. The lock on the resource's row is enough to reject stale writes.
+// But a new lease holder could wait for it forever. Three kinds of advisory lock prevent that:
 //
 // - The resource lock makes the queue fair. Postgres keeps granting shared row locks while an exclusive request waits,
 //   but grants advisory locks in order. This lock is shared only if the fence already has the grant's token.

@@ -10,7 +10,7 @@
 //
 //   birth mark   +------+ - - +           One for each slot, without a TTL. It has the server's time in µs when the
 //                | time | .0  |           fence first used the dataset. The suffix exempts tokens that are counters.
-//                +------+ - - +           Older versions write no suffix, and such a mark rejects counters too.
+//                +------+ - - +           A mark without the suffix rejects counters too.
 //
 //   call key     +-----------+ - - - - +  One for each concurrent call (deduplicate.ts). It has the number of the last
 //                | number    | reply   |  call, and its reply as MessagePack. The reply is missing if it was too large,

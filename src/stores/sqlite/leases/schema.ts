@@ -57,7 +57,7 @@ PRAGMA user_version = ${FORMAT_VERSION};
 `
 
 /**
- * `holdfast_meta` is created when it is first needed, so files from earlier versions of Holdfast need no migration. It
+ * `holdfast_meta` is created when it is first needed, so a file without it needs no migration. It
  * has up to two rows:
  * - `pruned_up_to` holds the key after which the next pruning pass starts.
  * - `has_records` says that `holdfast_record`, the table of idempotency records, has been created. If `has_records`

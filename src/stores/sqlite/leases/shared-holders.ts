@@ -2,8 +2,8 @@
 // 1, which allows several holders at once.
 //
 // The list of holders goes into `meta`. The other columns describe one exclusive lease that lasts until the last holder
-// expires. Code that knows only exclusive leases therefore sees a held key, and does not grant it. Such code includes
-// the statements in fast-path.ts, and older versions of Holdfast that use the same file.
+// expires. Code that knows only exclusive leases therefore sees a held key, and does not grant it. The statements in
+// fast-path.ts rely on that.
 //
 // The whole list is rewritten, so an acquire takes longer the more holders the key has.
 import type { KeyState } from '../../../protocol/protocol.js'
@@ -20,8 +20,7 @@ export function packSharedHolders(state: KeyState): KeyState {
 export function unpackSharedHolders(row: KeyState): KeyState {
   if (row.claim !== SHARED_CLAIM) return row
   const { meta, shared } = row.meta as Pick<KeyState, 'meta' | 'shared'>
-  // When an older version of Holdfast revokes the key, it sets the row's `revoked` column and leaves the list of
-  // holders unchanged. So that column revokes every holder.
+  // A stored row can have its `revoked` column set while the list is unchanged. That column revokes every holder.
   const holders = row.revoked ? shared.map((holder) => ({ ...holder, revoked: true })) : shared
   return { ...row, claim: '', expiresMs: 0, revoked: false, meta, shared: holders }
 }

@@ -150,7 +150,7 @@ describe('every entry point of the fence', () => {
     },
     hasNote: async (id) => (await queryRows(`SELECT 1 FROM notes WHERE id = '${id}'`)).length > 0,
     driver: openMysql2,
-    async legacyAdmit(tx: PoolConnection, grant) {
+    async admitWithRowLock(tx: PoolConnection, grant) {
       const fence = mysqlFence({ table: tableForGrant(grant) })
       const { raise, read } = fence.statements(grant)
       await tx.query(raise.sql, [...raise.params])

@@ -145,7 +145,7 @@ it('unguardable transactions of postgres.js 3 get no mark, and one warning advis
 it.each([
   { concurrent: true, token: 2, hasOnlyRowLock: false, outcome: SERIALIZATION_FAILURE },
   { concurrent: false, token: 2, hasOnlyRowLock: false, outcome: SERIALIZATION_FAILURE },
-  { concurrent: false, token: 2, hasOnlyRowLock: true, outcome: SERIALIZATION_FAILURE }, // behind Holdfast 0.3.0
+  { concurrent: false, token: 2, hasOnlyRowLock: true, outcome: SERIALIZATION_FAILURE }, // behind `fence.statement`
   { concurrent: false, token: 1, hasOnlyRowLock: false, outcome: 'admitted' },
 ])('after a wait at REPEATABLE READ, only a new holder gets a serialization failure: %j', async (example) => {
   const { concurrent, token, hasOnlyRowLock, outcome } = example

@@ -111,7 +111,7 @@ describe('every entry point', () => {
         'lock waits',
         async () => (await fixture.server.sql('select from pg_locks where not granted')).length >= count,
       ),
-    async legacyAdmit(tx, grant) {
+    async admitWithRowLock(tx, grant) {
       const fence = postgresFence()
       const { sql, params } = fence.statement(grant)
       fence.verify((await createClientExecutor(tx).query(sql, params)).rows)

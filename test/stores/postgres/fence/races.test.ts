@@ -129,7 +129,7 @@ it('a check with the old token does not overtake a new holder that pauses betwee
   expect(await staleCheckError).toBeInstanceOf(StaleTokenError)
 })
 
-it('behind a shared row lock of Holdfast 0.3.0, a new holder waits on the server', async () => {
+it('behind a bare shared row lock, a new holder waits on the server', async () => {
   const { oldGrant, newGrant } = await setUpGrants()
   // If the blocker changed the row, the check would already wait at its insert.
   const shareRowSql = 'select from holdfast_fence where resource = $1 for share'

@@ -133,7 +133,7 @@ it('a resource that is admitted repeatedly counts once toward the limit of 64 wi
 })
 
 // Only the slow path looks for frozen blockers, so that is where a new holder must wait.
-it('the fast path does not wait for a row that Holdfast 0.3.0 has locked without an advisory lock', async () => {
+it('the fast path does not wait for a row that is locked without an advisory lock', async () => {
   const key = uniqueName()
   const oldHolderTx = await begin()
   const newHolderTx = await begin()
@@ -155,21 +155,24 @@ it.each([
   { token: 1, claim: 'b', code: 'STALE_TOKEN' },
   { token: 2, claim: 'b', code: 'STALE_TOKEN' },
   { token: 3, claim: 'b', code: undefined },
-])('a check that waited for Holdfast 0.3.0 to insert token 2 compares its own token with it: %j', async (example) => {
-  const key = uniqueName()
-  const insertingTx = await begin()
-  const waitingTx = await begin()
-  // Like Holdfast 0.3.0, `fence.statement` takes no advisory lock.
-  const { sql, params } = fence.statement(makeGrant(key, 'a', 2))
-  await insertingTx.query(sql, [...params])
+])(
+  'a check that waited for `fence.statement` to insert token 2 compares its own token with it: %j',
+  async (example) => {
+    const key = uniqueName()
+    const insertingTx = await begin()
+    const waitingTx = await begin()
+    // `fence.statement` takes no advisory lock.
+    const { sql, params } = fence.statement(makeGrant(key, 'a', 2))
+    await insertingTx.query(sql, [...params])
 
-  // The insert commits only after `pg_locks` shows that the check is waiting for it.
-  const admitError = captureError(concurrentFence.admit(waitingTx, makeGrant(key, example.claim, example.token)))
-  await waitUntil('a wait', async () => (await fixture.server.sql('select from pg_locks where not granted')).length)
-  await insertingTx.query('commit')
+    // The insert commits only after `pg_locks` shows that the check is waiting for it.
+    const admitError = captureError(concurrentFence.admit(waitingTx, makeGrant(key, example.claim, example.token)))
+    await waitUntil('a wait', async () => (await fixture.server.sql('select from pg_locks where not granted')).length)
+    await insertingTx.query('commit')
 
-  expect(((await admitError) as StaleTokenError | undefined)?.code).toBe(example.code)
-})
+    expect(((await admitError) as StaleTokenError | undefined)?.code).toBe(example.code)
+  },
+)
 
 it.each([
   { isBlocked: true, code: SERIALIZATION_FAILURE },

@@ -72,7 +72,7 @@ describe.each<[string, () => CacheBackend]>([
     },
   )
 
-  it('storing a shape drops expired entries, the oldest of five, and an entry that Holdfast 0.3 may have written', async () => {
+  it('storing a shape drops expired entries, the oldest of five, and an entry without a fingerprint', async () => {
     const store = createStore()
     const readStoredText = async () => (await store.read(['key']))[0]
     const filterStoredShapes = async (...shapes: string[]) => {
@@ -98,7 +98,7 @@ describe.each<[string, () => CacheBackend]>([
       return atMs + ttlMs
     }
 
-    // An entry without a fingerprint (the `&f`) may come from Holdfast 0.3, and is replaced. So the key holds a single
+    // An entry without a fingerprint (the `&f`) is replaced. So the key holds a single
     // entry, which starts with 2, rather than a bundle of entries, which starts with 3.
     await fill('v1')
     await fill('v1&f')

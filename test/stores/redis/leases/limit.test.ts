@@ -27,7 +27,7 @@ describe('limit in Redis', () => {
     await expectMatchesMemoryStore(store, advanceTime, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
   })
 
-  it('a record uses the format that older versions reject only while it has semaphore holders', async () => {
+  it('a record uses the shared format only while it has semaphore holders', async () => {
     const { store, redis, key } = await setUp()
     const readKind = async () => (await redis.getBuffer(store.prefix + key))?.[0]
 

@@ -2,8 +2,8 @@
 // waiters, and shared holders. Decoding long lists in every call is slow, so a large record gets indexes, and a
 // directory of their offsets.
 //
-// Older versions must be able to read such a record, so it still has the form of layout.ts: a fixed part, and a
-// MessagePack array called the tail. The indexes hide in places that those versions ignore, and drop when they write.
+// Such a record still has the form of layout.ts: a fixed part, and a MessagePack array called the tail. The indexes are
+// in places that a plain decoding of the tail ignores.
 import { sectionHeading } from './render.js'
 
 const BYTES_BY_TYPE = { I4: 4, d: 8 } as const
