@@ -94,7 +94,8 @@ export const testFiles = (): string[] => TEST_FOLDERS.flatMap(findTestFiles)
 
 /** Whether a file runs a second time, on MySQL instead of MariaDB. */
 export const isMysqlSuite = (file: string): boolean =>
-  /^test\/(cli\/)?stores\/mysql\b/.test(file) && ['sql-fences', 'essentials', 'stores'].includes(projectOf(file))
+  /^test\/((cli\/)?stores|setup)\/mysql\b/.test(file) &&
+  ['sql-fences', 'essentials', 'stores'].includes(projectOf(file))
 
 /** Decides by folder, so that no file leaves the default run because of a word in its name. */
 export const isSimulation = (file: string): boolean =>

@@ -4,7 +4,7 @@
 import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
 import { ClosedError, StoreError } from '../../../core/errors.js'
-import { hidePasswordsInError } from '../../../core/passwords.js'
+import { callHidingPasswords, hidePasswordsInError } from '../../../core/passwords.js'
 import { FIRST_RESPONSE_TIMEOUT_MS } from '../../shared/connection-replacer.js'
 import type { Command, Subscriber, SubscriberEvents } from './driver.js'
 import { isForbidden, isGenericConnectError } from './failure.js'
@@ -118,15 +118,5 @@ export class ConnectionDriver extends ReplacingDriver<ManagedClient> {
   #closedError(): StoreError {
     const reason = String(this.unusable())
     return new StoreError(reason, { outcome: 'none', cause: new ClosedError(reason) })
-  }
-}
-
-/** The clients quote an invalid URL in their errors, and that URL may contain a password. */
-function callHidingPasswords(create: () => unknown): unknown {
-  try {
-    return create()
-  } catch (error) {
-    hidePasswordsInError(error)
-    throw error
   }
 }
