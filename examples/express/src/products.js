@@ -1,5 +1,13 @@
 import { postgresChanges } from 'holdfast/postgres'
-import { cache, fenced, leases, pool, storePool } from './database.js'
+import pg from 'pg'
+import { cache, fenced, leases, pool } from './database.js'
+
+// With its own pool, the cache still hears of changes while transactions use all of the application's connections.
+export const changesPool = new pg.Pool({
+  connectionString: process.env.DATABASE_URL,
+  max: 3,
+  connectionTimeoutMillis: 5_000,
+})
 
 export const products = cache.namespace('products', {
   load: async (id) => (await pool.query('select * from products where id = $1', [id])).rows[0],
@@ -7,7 +15,7 @@ export const products = cache.namespace('products', {
 
 /** Invalidates a changed product even if its writer died between the commit and the invalidation. */
 export async function followProducts() {
-  await cache.follow(postgresChanges(storePool, { schema: 'holdfast' }), {
+  await cache.follow(postgresChanges(changesPool, { schema: 'holdfast' }), {
     products: (row) => Promise.all([products.invalidate(row.id), cache.invalidateTag('product-lists')]),
   })
 }

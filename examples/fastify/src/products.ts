@@ -1,7 +1,15 @@
 import { eq } from 'drizzle-orm'
 import { postgresChanges } from 'holdfast/postgres'
-import { cache, db, fenced, leases, storePool, type Work } from './database.js'
+import pg from 'pg'
+import { cache, db, fenced, leases, type Work } from './database.js'
 import { products } from './schema.js'
+
+// With its own pool, the cache still hears of changes while transactions use all of the application's connections.
+export const changesPool = new pg.Pool({
+  connectionString: process.env.DATABASE_URL,
+  max: 3,
+  connectionTimeoutMillis: 5_000,
+})
 
 export const cachedProducts = cache.namespace('products', {
   load: async (id: string) => (await db.select().from(products).where(eq(products.id, id))).at(0),
@@ -9,7 +17,7 @@ export const cachedProducts = cache.namespace('products', {
 
 /** Each process caches in its own memory, and hears of the others' writes from Postgres. */
 export async function followProducts() {
-  await cache.follow(postgresChanges(storePool), {
+  await cache.follow(postgresChanges(changesPool), {
     products: (row: { id: string }) => cachedProducts.invalidate(row.id),
   })
 }

@@ -1,22 +1,19 @@
 import fastify from 'fastify'
 import { shutdownOnSignals } from 'holdfast'
 import { completeAbandonedOrders } from './abandoned-orders.js'
-import { closeHoldfast, leases, pool, prepareDatabase } from './database.js'
-import { followProducts } from './products.js'
+import { close, leases, prepareDatabase } from './database.js'
+import { changesPool, followProducts } from './products.js'
 import { routes } from './routes.js'
 
 await prepareDatabase()
 await followProducts()
 
 const app = fastify({ logger: true })
-app.addHook('onClose', () => pool.end())
+app.addHook('onClose', () => changesPool.end())
 await app.register(routes)
 
-async function close() {
-  await closeHoldfast()
-  await app.close() // last, because the onClose hooks of plugins disconnect the application's clients
-}
-shutdownOnSignals({ leases, server: app.server, close })
+// The app closes last, because the onClose hooks of plugins disconnect the application's clients.
+shutdownOnSignals({ leases, server: app.server, close: () => close().finally(() => app.close()) })
 
 completeAbandonedOrders(app.log)
 // For 'localhost', Fastify can start a second server, which the shutdown would miss. In a container, set HOST=0.0.0.0.

@@ -1,25 +1,24 @@
 import { Injectable, Module } from '@nestjs/common'
-import { createLeases } from 'holdfast'
-import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres'
-import { Pool } from 'pg'
+import { postgresHoldfast } from 'holdfast/setup'
+import * as pg from 'pg'
 
 @Injectable()
 export class Holdfast {
-  // Only for Holdfast. Your queries use another pool, so slow transactions cannot block renewals.
-  readonly pool = new Pool({ connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 5_000 })
-  readonly leases = createLeases({ store: postgresStore(this.pool, { schema: 'holdfast' }) })
-  readonly fence = postgresFence({ schema: 'holdfast' })
-  readonly records = postgresRecords(this.pool, { schema: 'holdfast' })
-
-  onModuleInit = () => this.fence.install(this.pool)
+  private readonly setup = postgresHoldfast(
+    pg,
+    { connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 5_000 },
+    { schema: 'holdfast' }, // do not change it once you have deployed
+  )
+  readonly leases = this.setup.leases
+  readonly fence = this.setup.fence
+  readonly records = this.setup.records
+  // Your ORM has its own pool, so this one is free for a cache that follows the database's changes.
+  readonly pool = this.setup.pool
 
   // Stops the jobs when a test calls app.close().
   onModuleDestroy = () => this.leases.close().catch(console.error)
 
-  async onApplicationShutdown() {
-    await this.records.close()
-    await this.pool.end()
-  }
+  onApplicationShutdown = () => this.setup.close()
 }
 
 @Module({ providers: [Holdfast], exports: [Holdfast] })
