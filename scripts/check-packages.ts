@@ -56,6 +56,7 @@ const IMPORTED_PACKAGES = [
 ]
 
 const JEST = ['jest@30.5.2', 'ts-jest@29.4.16', 'typescript@5.9.3']
+const NEWEST_TYPESCRIPT = 'typescript@7.1.2'
 const NEWEST_NODE = 'node@26.15.1'
 const NEWEST_NPM = 'npm@12.2.3'
 const TRACER = join(clients, 'oldest/node_modules/@vercel/nft')
@@ -195,6 +196,7 @@ async function checkInstallFromTarball(repository: string): Promise<void> {
     checkTracedDeployment(userProject),
     checkJest(tarballPath('holdfast')),
     ...Object.keys(COMPILERS).map((version) => compilePrograms(userProject, version)),
+    checkSetupTypes(userProject),
     ...COMPILER_SETTINGS.map((settings) => compileEntries(userProject, settings)),
     run(
       'holdfast/otel with its peer',
@@ -286,9 +288,26 @@ async function compilePrograms(userProject: string, version: string): Promise<vo
   }
   for (const extension of ['.mts', '.cts']) writeFileSync(join(folder, `entries${extension}`), importAllEntries)
 
-  await compile(`TypeScript ${version}: all programs`, version, folder, { module: 'nodenext' })
+  await compile(`TypeScript ${version}: all programs`, COMPILERS[version], folder, { module: 'nodenext' })
   for (const file of ['job.mjs', 'job.cjs']) {
     await run(`the main job, ${file} by TypeScript ${version}`, process.execPath, [file], folder)
+  }
+}
+
+/** Compiles the files of test/clients/setup with the oldest and the newest supported TypeScript, with declarations. */
+async function checkSetupTypes(userProject: string): Promise<void> {
+  const tools = createProject('newest-typescript')
+  await run('npm install of the newest TypeScript', 'npm', ['install', NEWEST_TYPESCRIPT], tools)
+  const compilers = { '5.4': COMPILERS['5.4'], '7.1': join(tools, 'node_modules/typescript/bin/tsc') }
+
+  const options = { module: 'nodenext', declaration: true, lib: ['es2022', 'esnext.disposable'] }
+  for (const [version, compiler] of Object.entries(compilers)) {
+    // Each file is compiled alone, because the imports of another could help TypeScript to name a type.
+    for (const file of readdirSync(join(clients, 'setup'))) {
+      const folder = join(userProject, `setup-${version}-${file}`)
+      cpSync(join(clients, 'setup', file), join(folder, file))
+      await compile(`TypeScript ${version}: setup/${file}`, compiler, folder, options)
+    }
   }
 }
 
@@ -301,15 +320,15 @@ async function compileEntries(
   mkdirSync(folder)
   writeFileSync(join(folder, 'package.json'), JSON.stringify({ type }))
   writeFileSync(join(folder, 'entries.ts'), importAllEntries)
-  await compile(name, version, folder, options)
+  await compile(name, COMPILERS[version], folder, options)
   await run('… runs', process.execPath, ['entries.js'], folder)
 }
 
 /** Compiles a folder in strict mode, and also checks the declarations of the installed packages. */
-async function compile(name: string, version: string, folder: string, options: object): Promise<void> {
+async function compile(name: string, compiler: string | undefined, folder: string, options: object): Promise<void> {
   const strict = { strict: true, target: 'es2022', lib: ['es2022'], types: ['node'], skipDefaultLibCheck: true }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions: { ...strict, ...options } }))
-  const { failed, output } = await tryRun(name, process.execPath, [COMPILERS[version] ?? '', '-p', folder], folder)
+  const { failed, output } = await tryRun(name, process.execPath, [compiler ?? '', '-p', folder], folder)
 
   const errors = output.split('\n').filter((line) => line.includes('error TS'))
   // Declarations of other packages have errors of their own under an old compiler.
