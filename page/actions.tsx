@@ -3,45 +3,43 @@
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
-import type { KeyView, LeaseAction, TaskAction } from '../src/ui/views.js'
+import { ALL_HOLDERS, type KeyView } from '../src/ui/views.js'
 import { describeRequestError, postAction } from './api.js'
 import { escapeUnprintable, formatTimestamp } from './format.js'
+import { type Action, describeFailure, describeResult, type Notice } from './notices.js'
 
-type Action = LeaseAction | TaskAction
-
-const HOLDER_CHANGED = 'Nothing was done, because the holder has changed. Check the current holder and try again.'
-
-const RESULT_MESSAGES: Record<Action, [done: string, nothingToDo: string]> = {
-  stop: ['The holder was asked to stop. It will notice at its next renewal.', HOLDER_CHANGED],
-  free: ['The key was released.', HOLDER_CHANGED],
-  // These two need no success message, because key-page.tsx shows a notice for as long as the run is pending.
-  runNow: ['', 'A run was already requested.'],
-  retry: ['', 'There is no run to retry, or a run was already requested.'],
-  pause: ['The schedule was paused. Any run in progress will continue.', 'The schedule was already paused.'],
-  resume: ['The schedule was resumed.', 'The schedule was not paused.'],
-  forget: ['Its records were deleted.', 'It has no records.'],
-}
+/** The holders whom an action affects. `holder` has their names. */
+type Target = { token: number; ttlMs: number; holder: string }
 
 /** The action that awaits confirmation. It keeps the holder from when the dialog opened, whatever later polls show. */
-type Confirmation = { action: 'free'; token: number; ttlMs: number; holder: string } | { action: 'forget' }
+type Confirmation = ({ action: 'stop' | 'free' } & Target) | { action: 'forget' }
 
-type ActionsProps = { view: KeyView; nowMs: number; onResult(text: string): void }
+type ActionsProps = { view: KeyView; nowMs: number; onNotice(notice: Notice): void }
 
-export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps) {
+export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps) {
   const [confirmation, setConfirmation] = useState<Confirmation>()
-  const { key, kind, holders, schedule, partitions } = row
+  const [isBusy, setBusy] = useState(false)
+  const { key, kind, holders, limit, schedule, partitions } = row
 
-  const runAction = (action: Action, token?: number) => {
-    if (action === 'forget') onResult('Checking that no process is using it. This can take 30 seconds.')
-    void postAction(action, key, token)
-      .then((isDone) => {
-        const [doneMessage, nothingToDoMessage] = RESULT_MESSAGES[action]
-        return isDone ? doneMessage : nothingToDoMessage
-      }, describeRequestError)
-      .then(onResult)
+  const runAction = async (action: Action, target?: Target): Promise<void> => {
+    setBusy(true)
+    if (action === 'forget') onNotice({ text: `Checking that no process is using ${key}. This can take 30 seconds.` })
+    const holder = target?.token === ALL_HOLDERS ? 'every holder' : (target?.holder ?? '')
+    const notice = await postAction(action, key, target?.token).then(
+      (isDone) => describeResult(action, isDone, key, isDone ? holder : (target?.holder ?? '')),
+      (error: unknown) => describeFailure(action, key, describeRequestError(error)),
+    )
+    setBusy(false)
+    onNotice(notice)
   }
   const button = (text: string, onClick: () => void, { isDisabled = false, isBad = false } = {}) => (
-    <button type="button" class={isBad ? 'is-bad' : ''} disabled={isDisabled} onClick={onClick}>
+    <button
+      type="button"
+      class={isBad ? 'is-bad' : ''}
+      disabled={isDisabled}
+      aria-disabled={isBusy || isDisabled}
+      onClick={isBusy ? undefined : onClick}
+    >
       {text}
     </button>
   )
@@ -50,7 +48,10 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
   const isPaused = schedule?.pausedMs !== undefined
   const isRunRequested = schedule?.requestedMs !== undefined
   const holder = holders.map(({ holder }) => holder).join(', ')
-  const dialogProps = { name: key, onClose: () => setConfirmation(undefined) }
+  const isSemaphore = limit > 1
+  const target = lease && { token: isSemaphore ? ALL_HOLDERS : lease.token, ttlMs: lease.ttlMs, holder }
+  const confirmForHolders = (action: 'stop' | 'free') => target && setConfirmation({ action, ...target })
+  const onClose = () => setConfirmation(undefined)
 
   return (
     <div class="actions">
@@ -66,45 +67,62 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
       {schedule && (isPaused ? button('Resume', () => runAction('resume')) : button('Pause', () => runAction('pause')))}
       {kind !== 'partition' && (
         <>
-          {button('Ask to stop', () => lease && runAction('stop', lease.token), { isDisabled: !lease })}
-          {button('Force release…', () => lease && setConfirmation({ action: 'free', ...lease, holder }), {
-            isDisabled: !lease,
-            isBad: true,
-          })}
+          {isSemaphore
+            ? button('Ask all to stop…', () => confirmForHolders('stop'))
+            : button('Ask to stop', () => runAction('stop', target), { isDisabled: !lease })}
+          {button('Force release…', () => confirmForHolders('free'), { isDisabled: !lease, isBad: true })}
         </>
       )}
       {kind !== 'lease' &&
         button('Forget…', () => setConfirmation({ action: 'forget' }), { isDisabled: isInUse, isBad: true })}
+      {confirmation?.action === 'stop' && (
+        <ConfirmDialog
+          title={`Stop all holders of ${escapeUnprintable(key)}?`}
+          verb="Ask all to stop"
+          onYes={() => runAction('stop', confirmation)}
+          onClose={onClose}
+        >
+          {describeAllHolders(confirmation)}
+        </ConfirmDialog>
+      )}
       {confirmation?.action === 'free' && (
         <ConfirmDialog
-          {...dialogProps}
+          textToType={escapeUnprintable(key)}
+          onClose={onClose}
           title={`Force release ${escapeUnprintable(key)}?`}
           verb="Release the key"
-          onYes={() => runAction('free', confirmation.token)}
+          onYes={() => runAction('free', confirmation)}
         >
-          {escapeUnprintable(confirmation.holder)} may still be working. Until it notices (up to{' '}
-          {formatRoughDuration(confirmation.ttlMs)}), two processes can work at the same time. Only fenced writes are
-          safe.
+          {confirmation.token === ALL_HOLDERS
+            ? `${describeAllHolders(confirmation)} Each`
+            : escapeUnprintable(confirmation.holder)}{' '}
+          may still be working. Until it notices (up to {formatRoughDuration(confirmation.ttlMs)}), the next holder can
+          work at the same time. Only fenced writes are safe.
         </ConfirmDialog>
       )}
       {confirmation?.action === 'forget' && (
         <ConfirmDialog
-          {...dialogProps}
+          textToType={escapeUnprintable(key)}
+          onClose={onClose}
           title={`Forget ${escapeUnprintable(key)}?`}
           verb="Delete its records"
           onYes={() => runAction('forget')}
         >
-          Do this after you have removed it from the code. This deletes its history and paused state. Nothing is deleted
-          while a process still uses it.
+          Do this only after you have removed it from the code. Nothing is deleted while a running process uses it, but
+          a stopped worker looks the same as a removed job. If that worker starts again, the job returns without its
+          history{isPaused ? ', and is no longer paused.' : '.'}
         </ConfirmDialog>
       )}
     </div>
   )
 }
 
+const describeAllHolders = ({ holder }: Target): string =>
+  `This affects ${escapeUnprintable(holder)}, and any process that becomes a holder before you confirm.`
+
 interface ConfirmDialogProps {
-  /** The key, which the user must type to confirm. */
-  name: string
+  /** The key, if the user must type it to confirm. */
+  textToType?: string
   title: string
   verb: string
   children: ComponentChildren
@@ -112,7 +130,7 @@ interface ConfirmDialogProps {
   onClose(): void
 }
 
-function ConfirmDialog({ name, title, verb, children, onYes, onClose }: ConfirmDialogProps) {
+function ConfirmDialog({ textToType = '', title, verb, children, onYes, onClose }: ConfirmDialogProps) {
   const dialog = useRef<HTMLDialogElement>(null)
   const [typedKey, setTypedKey] = useState('')
   useEffect(() => dialog.current?.showModal(), [])
@@ -128,19 +146,21 @@ function ConfirmDialog({ name, title, verb, children, onYes, onClose }: ConfirmD
       <form onSubmit={submit}>
         <h2 id="question">{title}</h2>
         <p>{children}</p>
-        <label>
-          Type the key to confirm
-          <input
-            value={typedKey}
-            autocomplete="off"
-            onInput={({ currentTarget }) => setTypedKey(currentTarget.value)}
-          />
-        </label>
+        {textToType && (
+          <label>
+            Type the key to confirm
+            <input
+              value={typedKey}
+              autocomplete="off"
+              onInput={({ currentTarget }) => setTypedKey(currentTarget.value)}
+            />
+          </label>
+        )}
         <div class="actions">
           <button type="button" onClick={() => dialog.current?.close()}>
             Cancel
           </button>
-          <button type="submit" class="is-bad" disabled={typedKey !== escapeUnprintable(name)}>
+          <button type="submit" class="is-bad" disabled={typedKey !== textToType}>
             {verb}
           </button>
         </div>

@@ -19,6 +19,8 @@ export const OUTCOME_LABELS: Record<RunStatus['outcome'], string> = {
   'given-up': 'abandoned',
 }
 
+export const describeOpenTerm = (isStale: boolean): string => (isStale ? 'unknown' : 'current')
+
 export const PatternText = ({ schedule: { pattern = '', timezone = '' } }: { schedule: ScheduleView }) => (
   <>
     <code>{escapeUnprintable(pattern)}</code> <span class="quiet">{escapeUnprintable(timezone)}</span>

@@ -6,9 +6,19 @@ import type { PollStatus } from '../src/ui/views.js'
 import type { PollResult } from './api.js'
 import { escapeUnprintable, processColourClass } from './format.js'
 
-export function Frame({ polled, children }: { polled: PollResult<PollStatus>; children: ComponentChildren }) {
-  const { view, failure, nowMs } = polled
-  const requestOrStoreError = failure ?? view?.error
+interface FrameProps {
+  polled: PollResult<PollStatus>
+  /** For the browser's tab. */
+  title: string
+  children: ComponentChildren
+}
+
+export function Frame({ polled, title, children }: FrameProps) {
+  const { view, failure, isStale, nowMs } = polled
+  useEffect(() => {
+    document.title = isStale ? `State unknown · ${title}` : title
+  }, [isStale, title])
+
   return (
     <>
       <header>
@@ -18,10 +28,13 @@ export function Frame({ polled, children }: { polled: PollResult<PollStatus>; ch
             Holdfast
           </a>
           {view && <span class="store">{escapeUnprintable(view.store)}</span>}
-          <span class={requestOrStoreError ? 'age is-failing' : 'age'}>{formatDataAge(view?.polledMs, nowMs)}</span>
+          {view?.isReadOnly && <span class="tag">Read-only</span>}
+          <span class={`age ${isStale ? 'is-failing' : view?.polledMs === undefined ? '' : 'is-current'}`}>
+            {formatDataAge(view?.polledMs, nowMs, isStale)}
+          </span>
         </div>
       </header>
-      <main>
+      <main class={isStale ? 'is-stale' : ''}>
         {failure && (
           <p class="notice is-bad" role="alert">
             {escapeUnprintable(failure)}
@@ -48,9 +61,9 @@ function Footer() {
   )
 }
 
-function formatDataAge(polledMs: number | undefined, nowMs: number): string {
-  if (polledMs === undefined) return 'Reading the store…'
-  return nowMs - polledMs < 4_000 ? 'Live' : `Updated ${formatRoughDuration(nowMs - polledMs)} ago`
+function formatDataAge(polledMs: number | undefined, nowMs: number, isStale: boolean): string {
+  if (polledMs === undefined) return isStale ? 'No data' : 'Reading the store…'
+  return !isStale && nowMs - polledMs < 4_000 ? 'Live' : `Updated ${formatRoughDuration(nowMs - polledMs)} ago`
 }
 
 export const ProcessLabel = ({ name }: { name: string }) => (

@@ -10,22 +10,22 @@ const ADVICE: Record<ProblemName, string> = {
   'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
   'Key stuck':
     'The holder is alive but has not finished. The key stays held for as long as the holder renews its lease. Check ' +
-    'its log for the cause. Ask it to stop, here or with "holdfast revoke", and restart it if it keeps working. ' +
+    'its log for the cause. Ask it to stop with "holdfast revoke", and restart it if it keeps working. ' +
     'Set maxHoldMs to prevent this.',
   'No leader':
     'No process is a candidate, or the job is failing on all of them. Start a candidate, or fix the error. If you have ' +
-    'removed the election from the code, forget it, here or with "holdfast forget".',
+    'removed the election from the code, forget it with "holdfast forget".',
   'No owner':
     'No process has joined, or the job is failing for these partitions. Start a process, or fix the error. If you have ' +
-    'removed the partitions from the code, forget them, here or with "holdfast forget".',
+    'removed the partitions from the code, forget them with "holdfast forget".',
   'List broken':
     'Fix these rows or the list function passed to scheduleEach. Workers log the first 100 ids. This clears within ' +
     'two minutes after every process has read a valid list.',
   'Run failed':
     'Check the worker log, fix the error, and retry the run. This clears when the run or a later one succeeds.',
   'Run missed':
-    'No process with this schedule is up, or an earlier run is hung. Start a process, or ask the run to stop. If you ' +
-    'have removed the schedule from the code, forget it, here or with "holdfast forget".',
+    'No process with this schedule is up, or an earlier run is hung. Start a process, or stop the run with ' +
+    '"holdfast revoke". If you have removed the schedule from the code, forget it with "holdfast forget".',
   'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
   'Leader keeps changing':
     'Check the recent leaders. "Returned" or "failed" means that the job exited too early. "Died" or "lost its lease" ' +
@@ -45,6 +45,7 @@ interface ProblemsProps {
   count?: number
   /** True on the page of a key. */
   isOfKey?: boolean
+  onShowMore?: (() => void) | undefined
 }
 
 export function Problems(props: ProblemsProps) {
@@ -56,13 +57,13 @@ export function Problems(props: ProblemsProps) {
   )
 }
 
-function ProblemLines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
+function ProblemLines({ problems, nowMs, count = 0, isOfKey = false, onShowMore }: ProblemsProps) {
   const shownCount = problems.reduce((sum, { fold }) => sum + (fold?.count ?? 1), 0)
   const omittedCount = count - shownCount
 
   const renderLine = (problem: ProblemLine) => {
     const { name, key, fold } = problem
-    if (fold) return <FoldedProblems problem={problem} fold={fold} nowMs={nowMs} />
+    if (fold) return <FoldedProblems problem={problem} fold={fold} nowMs={nowMs} onShowMore={onShowMore} />
     if (isOfKey || key === '') return <ProblemWithAdvice problem={problem} nowMs={nowMs} />
     return (
       <a class="problem" href={linkTo(key)}>
@@ -78,14 +79,21 @@ function ProblemLines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsP
       {problems.map((problem) => (
         <li key={problem.name + (problem.fold?.prefix ?? problem.key)}>{renderLine(problem)}</li>
       ))}
-      {omittedCount > 0 && <li class="problem">and {withCommas(omittedCount)} more</li>}
+      {omittedCount > 0 && (
+        <li class="problem">
+          <button type="button" class="link" onClick={onShowMore}>
+            and {withCommas(omittedCount)} more
+          </button>
+        </li>
+      )}
     </ul>
   )
 }
 
 type LineProps = { problem: ProblemView; nowMs: number }
+type FoldProps = LineProps & Pick<ProblemsProps, 'onShowMore'> & { fold: ProblemGroup }
 
-const FoldedProblems = ({ problem, fold, nowMs }: LineProps & { fold: ProblemGroup }) => (
+const FoldedProblems = ({ problem, fold, nowMs, onShowMore }: FoldProps) => (
   <details>
     <summary class="problem">
       <strong class="warning">{problem.name}</strong>
@@ -97,7 +105,7 @@ const FoldedProblems = ({ problem, fold, nowMs }: LineProps & { fold: ProblemGro
         <span class="quiet">For example, {escapeUnprintable(problem.key)}:</span> {formatDetail(problem, nowMs)}
       </span>
     </summary>
-    <ProblemLines problems={fold.problems} count={fold.count} nowMs={nowMs} />
+    <ProblemLines problems={fold.problems} count={fold.count} nowMs={nowMs} onShowMore={onShowMore} />
   </details>
 )
 

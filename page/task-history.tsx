@@ -3,7 +3,7 @@
 import type { ComponentChildren } from 'preact'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
 import type { TaskStatus, TermEnding } from '../src/tasks/health/status.js'
-import { formatRunDuration, OutcomeTag } from './cells.js'
+import { describeOpenTerm, formatRunDuration, OutcomeTag } from './cells.js'
 import { escapeUnprintable, formatTimestamp } from './format.js'
 import { ProcessLabel } from './frame.js'
 import { Table } from './table.js'
@@ -25,7 +25,7 @@ interface HistoryRow {
   readonly error: string | undefined
 }
 
-function buildHistoryRows(task: TaskStatus, nowMs: number): HistoryRow[] {
+function buildHistoryRows(task: TaskStatus, nowMs: number, isStale: boolean): HistoryRow[] {
   if (task.kind === 'partition') return []
   if (task.kind === 'schedule') {
     return task.runs.map((run) => ({
@@ -47,7 +47,9 @@ function buildHistoryRows(task: TaskStatus, nowMs: number): HistoryRow[] {
     const isCurrent = ending === undefined
     const endMs = isCurrent && recordedEndMs === undefined ? nowMs : recordedEndMs
     const outcome = (
-      <span class={`tag ${endingColourClass(ending)}`}>{isCurrent ? 'current' : ENDING_LABELS[ending]}</span>
+      <span class={`tag ${endingColourClass(ending)}`}>
+        {isCurrent ? describeOpenTerm(isStale) : ENDING_LABELS[ending]}
+      </span>
     )
     return { ...term, duration: endMs === undefined ? '' : formatRoughDuration(endMs - term.startMs), outcome }
   })
@@ -58,8 +60,8 @@ function endingColourClass(ending: TermEnding | undefined): string {
   return ending === 'stopped' || ending === 'returned' ? '' : 'is-bad'
 }
 
-export function TaskHistory({ task, nowMs }: { task: TaskStatus; nowMs: number }) {
-  const rows = buildHistoryRows(task, nowMs)
+export function TaskHistory({ task, nowMs, isStale }: { task: TaskStatus; nowMs: number; isStale: boolean }) {
+  const rows = buildHistoryRows(task, nowMs, isStale)
   const title = task.kind === 'schedule' ? 'Recent runs' : 'Recent leaders'
   if (rows.length === 0) return null
 

@@ -1,6 +1,6 @@
 // Draws a key's history as a Gantt chart. Each bar is a term: the period for which one process held the key. Screen
 // readers skip the chart, because a table has the same information.
-import type { PollStatus, Term } from '../src/ui/views.js'
+import type { Period, PollStatus, Term } from '../src/ui/views.js'
 import { OUTCOME_LABELS } from './cells.js'
 import { escapeUnprintable, formatTimeOfDay, processColourClass } from './format.js'
 import { ProcessLabel } from './frame.js'
@@ -13,14 +13,14 @@ const AXIS_MARGIN_PERCENT = 6
 /** Partitions that a process gets or loses within this time have moved together. */
 const MOVED_TOGETHER_MS = 1_500
 
-/** The chart covers the `rangeMs` before `nowMs`. Times outside `sinceMs` to `untilMs` are drawn as not observed. */
+/** The chart covers the `rangeMs` before `nowMs`. */
 export interface TimeRange {
   readonly nowMs: number
   readonly rangeMs: number
-  /** When polling began. All that is known of earlier times is how long the first holders had held their keys. */
-  readonly sinceMs: number
   /** Equals `nowMs`, unless the polls fail or lag behind. */
   readonly untilMs: number
+  /** The times before polling began, during outages, and after `untilMs`. */
+  readonly unobserved: readonly Period[]
 }
 
 const STALE_AFTER_MS = 5_000
@@ -29,8 +29,10 @@ export const isDataFresh = ({ sinceMs, polledMs = sinceMs, error }: PollStatus, 
   error === undefined && nowMs - polledMs < STALE_AFTER_MS
 
 export function buildTimeRange(status: PollStatus, nowMs: number, rangeMs: number): TimeRange {
-  const { sinceMs, polledMs = sinceMs } = status
-  return { nowMs, rangeMs, sinceMs, untilMs: isDataFresh(status, nowMs) ? nowMs : polledMs }
+  const { sinceMs, polledMs = sinceMs, gaps = [] } = status
+  const untilMs = isDataFresh(status, nowMs) ? nowMs : polledMs
+  const periods = [{ fromMs: 0, toMs: sinceMs }, ...gaps, { fromMs: untilMs, toMs: nowMs }]
+  return { nowMs, rangeMs, untilMs, unobserved: periods.filter(({ fromMs, toMs }) => toMs > fromMs) }
 }
 
 const toPercent = ({ nowMs, rangeMs }: TimeRange, ms: number): number =>
@@ -78,8 +80,13 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRan
 
   return (
     <div class="track" aria-hidden="true">
-      <span class="unknown" style={{ width: `${toPercent(range, range.sinceMs)}%` }} />
-      <span class="unknown is-recent" style={{ width: `${100 - toPercent(range, range.untilMs)}%` }} />
+      {range.unobserved.map(({ fromMs, toMs }) => (
+        <span
+          key={fromMs}
+          class="unknown"
+          style={{ left: `${toPercent(range, fromMs)}%`, right: `${100 - toPercent(range, toMs)}%` }}
+        />
+      ))}
       {bars.map(({ term: { holder, token, partition, startMs, run, end }, lane }) => {
         const isUnsuccessful = run !== undefined && run.outcome !== 'ok' && run.outcome !== 'running'
         const [from, to] = [toPercent(range, startMs), toPercent(range, end?.atMs ?? range.untilMs)]

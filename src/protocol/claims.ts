@@ -14,3 +14,15 @@ export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_C
 export const PERMIT_CLAIM_SUFFIX = '.permit'
 
 export const isPermitClaim = (claim: string): boolean => claim.endsWith(PERMIT_CLAIM_SUFFIX)
+
+/**
+ * Marks the progress record of an entry of `scheduleEach`. The name `a:b:c` alone does not show whether a schedule is in
+ * a set, or where its id begins. The id is measured from the end, because a reader may see a prefix before the name.
+ */
+export const entryClaimSuffix = (id: string): string => `.id${id.length}`
+
+/** The set of the schedule `name`, given the claim of its progress record. Undefined for a plain schedule. */
+export function parseSetName(name: string, claim: string): string | undefined {
+  const idLength = /\.id(\d+)$/.exec(claim)?.[1]
+  return (idLength && name.slice(0, -Number(idLength) - 1)) || undefined
+}

@@ -4,14 +4,14 @@
 // A term is the period for which one holder had a key, and is identified by its fencing token. How it ended is
 // inferred from the last poll that saw the lease and the first poll that did not.
 import type { LeaseRecord } from '../protocol/contract.js'
-import { LATE_RENEWAL_TTL_FRACTION } from '../tasks/health/records.js'
-import { parseListProblem } from '../tasks/health/set-record.js'
+import { isPermitsRecord, isTaskRegister, LATE_RENEWAL_TTL_FRACTION, resolveTaskName } from '../tasks/health/records.js'
 import type { RunStatus } from '../tasks/health/status.js'
-import type { LeaseEnding, Term } from './views.js'
+import type { LeaseEnding, Period, Term } from './views.js'
 
 const RETENTION_MS = 86_400_000
 const TERMS_PER_KEY_MAX = 200
 const TERMS_MAX = 50_000
+const GAPS_MAX = 100
 /**
  * A holder normally renews when 50 % of its TTL is left. Below 40 %, the renewal counts as overdue. If an overdue lease
  * disappears around its expiry time, the history assumes that the lease expired and was not released.
@@ -41,6 +41,7 @@ export interface ObservedTerm extends Term {
    */
   isRenewed: boolean
   isRevoked: boolean
+  isForced?: boolean
   unrenewedMs?: number
 }
 
@@ -51,6 +52,8 @@ export class KeyHistory {
   seenMs = Number.NEGATIVE_INFINITY
   /** Oldest first. */
   terms: ObservedTerm[] = []
+  /** Whether the key belonged to a task when it was last listed. If the task is deleted, it must not become a lock. */
+  isOfTask = false
   #waiting: { readonly sinceMs: number; readonly seenMs: number } | undefined
   #lastGrantCount: number | undefined
 
@@ -67,11 +70,11 @@ export class KeyHistory {
    * A slow listing can report on a key after a newer `inspect` call has read the same key. In that case the listing's
    * older result is ignored.
    */
-  observe(record: LeaseRecord | undefined, atMs: number): void {
+  observe(record: LeaseRecord | undefined, atMs: number, isAfterGap: boolean): void {
     if (atMs < this.seenMs) return
 
-    // The health record of a schedule set looks like a lease. It gets no terms, so its key is dropped when it expires.
-    const isLease = record?.state === 'held' && parseListProblem(record.key, record) === undefined
+    // A task's register looks like a lease, but has no holder.
+    const isLease = record?.state === 'held' && !isTaskRegister(record.key, record)
     const holders = isLease ? (record.holders ?? [record]) : []
     const heldTokens = new Set(holders.map(({ token }) => token))
     const openTermsByToken = new Map(this.openTerms.map((term) => [term.token, term]))
@@ -81,8 +84,12 @@ export class KeyHistory {
     const isSemaphore = record?.holders !== undefined
     const successor = isSemaphore ? undefined : newHolders[0]
     const nextStartMs = successor ? atMs - successor.heldMs : atMs
-    for (const term of openTermsByToken.values())
-      if (!heldTokens.has(term.token)) term.end = this.#inferTermEnd(term, atMs, nextStartMs)
+    // A revocation affects those who hold the key at that moment. `revoked` describes only the oldest of them.
+    const isNewlyRevoked = record?.revoked === true && this.record?.revoked !== true
+    for (const term of openTermsByToken.values()) {
+      if (heldTokens.has(term.token)) term.isRevoked ||= isNewlyRevoked
+      else term.end = isAfterGap ? { how: 'unknown', atMs: this.seenMs } : this.#inferTermEnd(term, atMs, nextStartMs)
+    }
 
     if (record?.state === 'held') {
       const { ttlMs, changes: grantCount } = record
@@ -96,6 +103,7 @@ export class KeyHistory {
           term = this.#beginTerm({ holder, token, startMs: atMs - heldMs, unseen, end: undefined, ...leaseState })
           unseen = 0 // Only the first new term counts them.
         }
+        term.isRevoked ||= record.revoked && token === holders[0]?.token
         updateLeaseState(term, record, heldMs, remainingMs)
       }
       this.#lastGrantCount = grantCount
@@ -104,6 +112,12 @@ export class KeyHistory {
     this.#observeWaiters(record?.waiters ?? [], atMs)
     this.record = record
     this.seenMs = atMs
+  }
+
+  /** A poll can miss a revocation, and cannot tell a forced release from a voluntary one. */
+  noteRevocation(tokens: readonly number[], isForced: boolean): void {
+    for (const term of this.terms.filter(({ token }) => tokens.includes(token)))
+      Object.assign(term, { isRevoked: true, isForced, end: term.end && { ...term.end, how: 'revoked' } })
   }
 
   /** Saves each term's run, because the store keeps only a schedule's last runs and a timeline reaches back further. */
@@ -155,7 +169,6 @@ function updateLeaseState(term: ObservedTerm, record: LeaseRecord, heldMs: numbe
   term.isRenewed = term.ttlMs === ttlMs && grantToLastExtensionMs > ttlMs / 4
 
   term.remainingMs = remainingMs
-  term.isRevoked ||= record.revoked
   if (term.isRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION)
     term.unrenewedMs = Math.max(term.unrenewedMs ?? 0, ttlMs - remainingMs)
 }
@@ -182,26 +195,40 @@ function inferEnding({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm,
   const isOverdue = remainingMs < ttlMs * OVERDUE_TTL_FRACTION
   const mayHaveExpired = remainingMs <= gapMs + EXPIRY_ERROR_MS
   if (isOverdue && mayHaveExpired) return isRenewed ? 'stopped-renewing' : 'expired'
-  return remainingMs > gapMs ? 'released' : 'unknown'
+  // A holder that could not renew in time gives up its lease, which looks like a release.
+  return remainingMs > gapMs && !(isOverdue && isRenewed) ? 'released' : 'unknown'
 }
 
 /** The keys are stored without the client's prefix. */
 export class StoreHistory {
   readonly keys = new Map<string, KeyHistory>()
+  /** Oldest first. */
+  gaps: readonly Period[] = []
+  /** If the next listing has not ended by this time, the history has a gap. */
+  overdueAtMs = Number.POSITIVE_INFINITY
 
   readonly recordOf = (key: string): LeaseRecord | undefined => this.keys.get(key)?.record
 
   observe(key: string, record: LeaseRecord | undefined, atMs: number): void {
     if (record !== undefined && !this.keys.has(key)) this.keys.set(key, new KeyHistory())
-    this.keys.get(key)?.observe(record, atMs)
+    this.keys.get(key)?.observe(record, atMs, atMs > this.overdueAtMs)
+  }
+
+  addGap(gap: Period): void {
+    this.gaps = [...this.gaps, gap].slice(-GAPS_MAX)
+    // A listing that has hung may show a much later state than that of its start.
+    this.overdueAtMs = Number.NEGATIVE_INFINITY
   }
 
   /** Marks the keys that a complete listing omitted as free, and drops old terms. `listedAtMs` is when it began. */
-  finishListing(listedKeys: ReadonlySet<string>, listedAtMs: number): void {
+  finishListing(listedKeys: ReadonlySet<string>, listedAtMs: number, taskNames?: ReadonlySet<string>): void {
     const endTimesMs: number[] = []
     let termCount = 0
     for (const [key, history] of this.keys) {
-      if (history.record !== undefined && !listedKeys.has(key)) history.observe(undefined, listedAtMs)
+      const { record } = history
+      if (record !== undefined && listedKeys.has(key))
+        history.isOfTask = isPermitsRecord(record) || Boolean(taskNames?.has(resolveTaskName(key, this.recordOf)))
+      else if (record !== undefined) this.observe(key, undefined, listedAtMs)
       termCount += history.terms.length
       for (const { end } of history.terms) if (end !== undefined) endTimesMs.push(end.atMs)
     }

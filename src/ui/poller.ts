@@ -19,6 +19,10 @@ const IDLE_AFTER_MS = 10_000
  * its time on listings.
  */
 const PAUSE_FACTOR = 19
+/** A listing that ends this much later than expected is overdue. */
+const LISTING_GRACE_MS = 2_000
+/** How often a browser asks for new data. */
+const BROWSER_POLL_INTERVAL_MS = 2_000
 const LISTING_FRESH_MS = 2 * POLL_INTERVAL_MS
 const INSPECTION_REUSE_MS = 1_000
 const INSPECT_TIMEOUT_MS = 5_000
@@ -37,6 +41,8 @@ export class Poller {
   sinceMs: number | undefined
   /** The wall-clock time at which the latest successful listing began. */
   polledMs: number | undefined
+  /** This long after `polledMs`, a browser should have received a newer listing. */
+  freshForMs = 0
   /** The result of the latest poll that has ended. */
   health: HealthSnapshot | undefined
   readonly #reader: HealthReader
@@ -121,15 +127,19 @@ export class Poller {
 
     // The duration of a listing serves as a measure of the store's size. A failed listing may have waited for a
     // timeout, so its duration is not recorded.
-    if (this.health.storeError === undefined)
-      this.#listingDurationsMs = [...this.#listingDurationsMs.slice(1), endedAtMs - startedAtMs]
+    const [hasSucceeded, durationMs] = [this.health.storeError === undefined, endedAtMs - startedAtMs]
+    if (hasSucceeded) this.#listingDurationsMs = [...this.#listingDurationsMs.slice(1), durationMs]
     const pauseMs = Math.max(POLL_INTERVAL_MS, PAUSE_FACTOR * Math.min(...this.#listingDurationsMs))
     this.#pollDueAtMs = endedAtMs + pauseMs
 
     const sinceLastVisitMs = endedAtMs - this.#lastVisitAtMs
-    if (sinceLastVisitMs > this.#lingerMs) return
     const isIdle = sinceLastVisitMs > IDLE_AFTER_MS
     const nextPollAtMs = Math.max(this.#pollDueAtMs, isIdle ? endedAtMs + IDLE_POLL_INTERVAL_MS : 0)
+    if (hasSucceeded) {
+      this.freshForMs = durationMs + pauseMs + durationMs + LISTING_GRACE_MS + BROWSER_POLL_INTERVAL_MS
+      this.history.overdueAtMs = this.now() + (nextPollAtMs - endedAtMs) + durationMs + LISTING_GRACE_MS
+    }
+    if (sinceLastVisitMs > this.#lingerMs) return
     this.#nextPollAlarm = alarms.set(nextPollAtMs, () => void this.#pollAndReschedule(), KEEPS_PROCESS_ALIVE)
   })
 
@@ -144,7 +154,9 @@ export class Poller {
       },
     })
 
-    this.history.finishListing(listedKeys, startedAtMs)
+    const gap = { fromMs: this.polledMs ?? this.sinceMs ?? startedAtMs, toMs: this.now() }
+    if (gap.toMs > this.history.overdueAtMs) this.history.addGap(gap)
+    this.history.finishListing(listedKeys, startedAtMs, new Set(health.tasks.map(({ key }) => key)))
     for (const task of health.tasks)
       if (task.kind === 'schedule') this.history.keys.get(task.key)?.attachRuns(task.runs)
     this.polledMs = startedAtMs

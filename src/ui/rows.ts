@@ -2,14 +2,15 @@
 // a task: an election, a schedule or a partitioned job. All keys of a task, such as `orders#0` and `orders#plan`, share
 // one row.
 import { getOrInsert } from '../core/maps.js'
+import { parseSetName } from '../protocol/claims.js'
 import { inferRunAwaitingPermit } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
 import { buildTaskStatus, partitionCount, resolveTaskName } from '../tasks/health/records.js'
 import type { ScheduleStatus, TaskStatus } from '../tasks/health/status.js'
+import { PROGRESS_SUFFIX } from '../tasks/schedule/progress.js'
 import { findRunForTerm, type KeyHistory, type StoreHistory } from './history.js'
 import type { PartitionsView, ProblemView, Row, RowKind, ScheduleView, Term } from './views.js'
 
-const WAITERS_SHOWN = 10
 const KIND_ORDER: readonly RowKind[] = ['leader', 'schedule', 'partition', 'lease']
 
 export interface PollSnapshot {
@@ -33,10 +34,10 @@ export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[];
   const current: Row[] = []
   const ended: string[] = []
   for (const name of rowNames) {
-    const record = history.keys.get(name)?.record
-    const isInUse = record?.state === 'held' || Boolean(record?.waiters.length)
-    if (isInUse || findTaskStatus(snapshot, name) !== undefined) current.push(buildRow(snapshot, name))
-    else if (history.keys.has(name)) ended.push(name)
+    const { record, terms = [], isOfTask = false } = history.keys.get(name) ?? {}
+    const isLockInUse = !isOfTask && (record?.state === 'held' || Boolean(record?.waiters.length))
+    if (isLockInUse || findTaskStatus(snapshot, name) !== undefined) current.push(buildRow(snapshot, name))
+    else if (!isOfTask && terms.length > 0) ended.push(name)
   }
 
   current.sort(
@@ -65,7 +66,7 @@ export function buildRow(snapshot: PollSnapshot, key: string): Row {
   const nowMs = Math.max(snapshot.nowMs, keyHistory?.seenMs ?? 0)
   const waiters = keyHistory?.record?.waiters ?? []
   const holders = (keyHistory?.openTerms ?? []).map(({ holder, startMs }) => ({ holder, sinceMs: startMs }))
-  const waiterNames = waiters.slice(0, WAITERS_SHOWN).map(({ holder }) => holder)
+  const waiterNames = waiters.map(({ holder }) => holder)
 
   return {
     key,
@@ -76,7 +77,7 @@ export function buildRow(snapshot: PollSnapshot, key: string): Row {
       ? { count: waiters.length, sinceMs: keyHistory?.waitingSinceMs ?? nowMs, holders: waiterNames }
       : undefined,
     isStopping: keyHistory?.record?.revoked === true,
-    schedule: task?.kind === 'schedule' ? buildScheduleView(task, nowMs) : undefined,
+    schedule: task?.kind === 'schedule' ? buildScheduleView(task, history, nowMs) : undefined,
     partitions: task?.kind === 'partition' ? buildPartitionsView(getPartitionHistories(history, key)) : undefined,
     problems: problems.get(key) ?? [],
   }
@@ -90,8 +91,8 @@ export function collectTerms(snapshot: PollSnapshot, { key, kind }: Row, afterMs
   const { history } = snapshot
   const histories = kind === 'partition' ? getPartitionHistories(history, key) : [history.keys.get(key)]
   const observedTerms = histories.flatMap((keyHistory, partition) =>
-    (keyHistory?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, run, end }): Term => {
-      const term = { holder, token, startMs, unseen, unrenewedMs, run, end }
+    (keyHistory?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, run, isForced, end }): Term => {
+      const term = { holder, token, startMs, unseen, unrenewedMs, run, isForced, end }
       return kind === 'partition' ? { ...term, partition } : term
     }),
   )
@@ -126,12 +127,16 @@ function getPartitionHistories(history: StoreHistory, name: string): (KeyHistory
   return Array.from({ length }, (_, partition) => history.keys.get(`${name}#${partition}`))
 }
 
-function buildScheduleView(status: ScheduleStatus, nowMs: number): ScheduleView {
+function buildScheduleView(status: ScheduleStatus, history: StoreHistory, nowMs: number): ScheduleView {
   const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = status
   const { nextAttemptMs, mayWaitForPermit, isRemoved } = status
   const permitFields = mayWaitForPermit && { mayWaitForPermit, waitingRun: inferRunAwaitingPermit(status, nowMs) }
   const nextRunFields = { nextMs, nextAttemptMs, ...permitFields, ...(isRemoved && { isRemoved }) }
-  return { lastRun: runs[0], pattern, timezone, ...nextRunFields, pausedMs, requestedMs, retryMs, retryableMs }
+  const requestFields = { pausedMs, requestedMs, retryMs, retryableMs }
+  const set = parseSetName(status.key, history.recordOf(status.key + PROGRESS_SUFFIX)?.claim ?? '')
+  const failure = runs.find(({ outcome }) => outcome !== 'ok' && outcome !== 'running')
+  const error = status.failuresInARow > 0 || failure === runs[0] ? failure?.error : undefined
+  return { lastRun: runs[0], set, error, pattern, timezone, ...nextRunFields, ...requestFields }
 }
 
 function buildPartitionsView(histories: readonly (KeyHistory | undefined)[]): PartitionsView {

@@ -1,6 +1,6 @@
 // Drives Chromium, and fails a test whose page writes anything to the console.
 import axe from 'axe-core'
-import type { Browser, BrowserContextOptions, Page } from 'playwright-core'
+import type { Browser, BrowserContextOptions, Page, Request } from 'playwright-core'
 import { afterAll, afterEach, expect } from 'vitest'
 import { launchChromium } from '../servers/chromium.js'
 
@@ -25,6 +25,13 @@ export async function newPage(options: BrowserContextOptions = {}): Promise<Page
   page.on('pageerror', (error) => consoleMessages.push(error.message))
   openPages.push(page)
   return page
+}
+
+/** Answers the requests that `shouldFail` selects with a login form, as an application does after a session has ended. */
+export async function expireLogin(page: Page, shouldFail: (request: Request) => boolean): Promise<void> {
+  await page.route('**/*', (route) =>
+    shouldFail(route.request()) ? route.fulfill({ contentType: 'text/html', body: 'Log in' }) : route.fallback(),
+  )
 }
 
 /** Expects that axe-core finds no accessibility violation, and that nothing is wider than the window. */

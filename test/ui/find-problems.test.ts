@@ -17,7 +17,7 @@ it('findProblems returns the most urgent problem first, with the prefix in comma
   await cluster.advanceTo(6 * MINUTE) // a key is stuck after 5 minutes
 
   expect(await cluster.advanceUntilSettled(findProblems(startClient()))).toStrictEqual([
-    { name: 'Key stuck', key: 'stuck', detail: expect.stringContaining('1 caller waiting') },
+    { name: 'Key stuck', key: 'stuck', detail: expect.stringContaining('1 process waiting') },
     {
       name: 'Run failed',
       key: 'report',

@@ -79,7 +79,7 @@ it('the pages for a failed run, a stuck key, a missing leader and a changing lea
   await page.getByRole('button', { name: /^Retry the run scheduled for / }).click()
   await page.getByRole('cell', { name: /^failed retry of / }).waitFor()
   await page.getByRole('button', { name: 'Resume' }).click()
-  await page.getByText('The schedule was resumed.').waitFor()
+  await page.getByText('Resumed report.').waitFor()
 
   await openProblem(page, 'Key stuck', 'invoice:42')
   await waitForLog(await readProcessName(page, 'Held by'), /waiting for the bank/)

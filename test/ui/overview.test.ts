@@ -8,10 +8,13 @@ import type { Row, RowKind } from '../../src/ui/views.js'
 const makeProblems = (name: ProblemName, ...keys: string[]) => keys.map((key) => ({ name, key, detail: '' }))
 
 it('problems are folded only if they have the same name, and the same key up to the first colon', () => {
-  const lines = foldProblems([
-    ...makeProblems('Run failed', 'sync:b:1', 'sync', 'syncs:1', 'sync:a', 'mail:1', 'mail:2', 'report', 'report-2'),
-    ...makeProblems('Run missed', 'sync:a'),
-  ])
+  const lines = foldProblems(
+    [
+      ...makeProblems('Run failed', 'sync:b:1', 'sync', 'syncs:1', 'sync:a', 'mail:1', 'mail:2', 'report', 'report-2'),
+      ...makeProblems('Run missed', 'sync:a'),
+    ],
+    100,
+  )
 
   // Each summary has the problem's name, the label of its line, and the keys that are folded into it.
   const summaries = lines.map(({ name, key, fold }) => [

@@ -2,7 +2,7 @@
 // beside which the main process looks for a SQLite driver.
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
-import { createLeases, type Lease } from '../../index.js'
+import { createLeases, type Lease, scheduleEach } from '../../index.js'
 import { addClientSearchPath } from '../clients.js'
 import { connect } from '../connect.js'
 
@@ -25,6 +25,23 @@ async function repeat(pauseMs: () => number, call: () => Promise<unknown>): Prom
   }
 }
 
+/** Five tenants fail their first run, and succeed when they are retried. Two others are paused. */
+async function startTenants(): Promise<void> {
+  const errors = new Map([
+    ...['acme', 'globex', 'hooli', 'initech'].map((id) => [id, '503 from the provider'] as const),
+    ['umbrella', '401 the token was revoked'],
+  ])
+  const pausedIds = ['stark', 'wayne']
+  const ids = [...errors.keys(), ...pausedIds, 'wonka']
+  const list = () => ids.map((id) => ({ id, cron: '0 3 * * *' }))
+  await scheduleEach(leases, 'sync', { list, limit: 3 }, async (run) => {
+    await workFor(300)(run)
+    const error = errors.get(run.id)
+    if (errors.delete(run.id)) throw new Error(error)
+  }).refresh()
+  for (const id of ids) await (pausedIds.includes(id) ? leases.pause(`sync:${id}`) : leases.runNow(`sync:${id}`))
+}
+
 if (name.startsWith('worker')) {
   const meta = { customer: 'ACME Corp.', step: 'waiting for the payment provider' }
   void repeat(
@@ -36,6 +53,7 @@ if (name.startsWith('worker')) {
     await workFor(200)(run)
     throw new Error('SMTP login failed')
   })
+  await startTenants().catch(() => {})
 } else {
   leases.elect('mailer', (lease) => {
     process.send?.('leading')

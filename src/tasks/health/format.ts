@@ -12,7 +12,7 @@ export const formatCount = (count: number, noun: string, plural = `${noun}s`): s
   `${count} ${count === 1 ? noun : plural}`
 
 export const describeStuckKey = (holder: string, heldMs: number, waiters: number): string =>
-  `${holder} has held it for ${formatRoughDuration(heldMs)}, with ${formatCount(waiters, 'caller')} waiting.`
+  `${holder} has held it for ${formatRoughDuration(heldMs)}, with ${formatCount(waiters, 'process', 'processes')} waiting.`
 
 /** The wrong store looks healthy, because it has no tasks. The CLI and the web UI each complete this sentence. */
 export const NO_TASKS_HINT = 'If you use schedules, elections or partitions, check the store URL'

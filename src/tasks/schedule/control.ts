@@ -33,7 +33,8 @@ export type ControlRecord = {
 
   /**
    * Before `forget` or `scheduleEach` deletes a schedule's records, it sets `askedAt` to ask whether they are in use. A
-   * process that still has the schedule answers by replacing that field with its own name in `usedBy`.
+   * process that still has the schedule answers by replacing that field with its own name in `usedBy`. Until
+   * then, `forget` leaves `usedBy` empty rather than absent: it only asks, whereas a set knows that an entry is gone.
    */
   readonly askedAt?: number | undefined
   readonly usedBy?: string | undefined
@@ -51,6 +52,8 @@ export function parseControl(value: Json): ControlRecord {
     usedBy: typeof usedBy === 'string' ? usedBy : undefined,
   }
 }
+
+export const isRemovedFromList = ({ askedAt, usedBy }: ControlRecord): boolean => askedAt !== undefined && usedBy !== ''
 
 export function wasPauseLost(previous: ControlRecord, current: ControlRecord): boolean {
   const hasPauseEnded = previous.pausedAt !== undefined && current.pausedAt === undefined

@@ -90,6 +90,18 @@ it('ui --demo shows its staged problems, is accessible and usable by keyboard, a
     .waitFor()
   await screenshotAndCheckAccessibility(page, 'schedule')
 
+  // The set's page lists its failed and paused tenants, and retries the failed ones.
+  await page.goto(`${url}#key=sync`)
+  await page.getByRole('button', { name: 'Paused 2' }).waitFor()
+  await page.getByRole('button', { name: 'Failed 5' }).click()
+  await page.getByRole('button', { name: 'Error: 503 from the provider 4' }).waitFor()
+  await screenshotAndCheckAccessibility(page, 'tenants')
+  await page.getByRole('button', { name: 'Retry 5…' }).click()
+  await screenshotAndCheckAccessibility(page, 'retry')
+  await page.getByRole('button', { name: 'Request the retries' }).click()
+  await page.getByText('5 of 5 requested.').waitFor()
+  await page.getByRole('button', { name: 'Close' }).click()
+
   // The details of the partitions name the owner of the last one, number 11.
   await page.goto(`${url}#key=orders`)
   await page
@@ -109,8 +121,8 @@ it('ui --demo shows its staged problems, is accessible and usable by keyboard, a
   await expectAccessible(page)
   await page.keyboard.type('invoice:42')
   await page.keyboard.press('Enter')
-  await page.getByText('The key was released.').waitFor()
-  await page.getByRole('row', { name: /worker-1.*asked to stop/ }).waitFor()
+  await page.getByText(/^Took invoice:42 away from worker-1/).waitFor()
+  await page.getByRole('row', { name: /worker-1.*force released/ }).waitFor()
 
   await closePages()
   const storeFile = /^sqlite:(.*)$/m.exec(demo.stdout())?.[1] ?? ''

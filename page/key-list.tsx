@@ -1,0 +1,162 @@
+// The list of keys with its search, filters and pages. The start page shows it for all keys, and the page of a schedule
+// set for the set's schedules.
+import { NO_TASKS_HINT } from '../src/tasks/health/format.js'
+import {
+  type ListFilter,
+  type ListView,
+  parseListFilter,
+  ROWS_PER_PAGE,
+  type RowKind,
+  type ScheduleState,
+} from '../src/ui/views.js'
+import { type PollResult, usePolledView } from './api.js'
+import { BatchRetry } from './batch-retry.js'
+import { escapeUnprintable, linkTo, withCommas } from './format.js'
+import { KeyTables } from './key-tables.js'
+import { type Route, useRestoredPosition } from './navigation.js'
+import { buildTimeRange } from './timeline.js'
+
+const KIND_TABS: readonly [RowKind, string][] = [
+  ['lease', 'Locks'],
+  ['leader', 'Leaders'],
+  ['schedule', 'Schedules'],
+  ['partition', 'Partitions'],
+]
+
+const STATE_TABS: readonly [ScheduleState, string][] = [
+  ['failed', 'Failed'],
+  ['missed', 'Missed'],
+  ['paused', 'Paused'],
+  ['requested', 'Requested'],
+  ['running', 'Running'],
+]
+
+type ListProps = { view: ListView; filter: ListFilter; route: Route }
+
+export const countKeys = ({ counts }: ListView): number => Object.values(counts).reduce((sum, count) => sum + count, 0)
+
+export function SetList({ set, route }: { set: string; route: Route }) {
+  const filter = { ...parseListFilter(route.params), set }
+  const polled = usePolledView<ListView>({ data: 'list', ...filter })
+  return polled.view ? <KeyList {...polled} view={polled.view} filter={filter} route={route} /> : null
+}
+
+export function KeyList({ view, filter, route, queryId, isLoading, nowMs }: PollResult<ListView> & ListProps) {
+  useRestoredPosition(true)
+  const isCutOff = view.matches > view.rows.length
+  const range = buildTimeRange(view, nowMs, view.rangeMs)
+  // An older server ignores these filters, so its rows are not the ones that they select.
+  const isFilterIgnored = view.stateCounts === undefined && filter.state + filter.error + filter.set !== ''
+  const rows = isFilterIgnored ? [] : view.rows
+
+  return (
+    <section class="card" aria-label="Keys">
+      <Filters view={view} filter={filter} route={route} />
+      <BatchRetry batches={view.retryBatches ?? []} isDisabled={isLoading} nowMs={nowMs} />
+      {isCutOff && !isFilterIgnored && <Pager view={view} route={route} />}
+      {rows.length > 0 && <KeyTables rows={rows} range={range} isCutOff={isCutOff} queryId={queryId} />}
+      {isFilterIgnored && <p class="empty">An older server has answered, which does not support this filter.</p>}
+      {rows.length === 0 && !isFilterIgnored && <EmptyList view={view} filter={filter} />}
+    </section>
+  )
+}
+
+function Filters({ view, filter, route }: ListProps) {
+  const { counts, stateCounts = {}, errorCounts = [] } = view
+  const keyCount = countKeys(view)
+  const narrowsList = (kind: RowKind): boolean => counts[kind] > 0 && counts[kind] < keyCount
+  const kindTabs = KIND_TABS.filter(([kind]) => filter.set === '' && (kind === filter.kind || narrowsList(kind)))
+  const canHaveSchedules = counts.schedule > 1 && (filter.kind === '' || filter.kind === 'schedule')
+  // The chosen error keeps its tab after its last schedule has recovered.
+  const errorTabs = new Map(errorCounts)
+  if (filter.error !== '' && !errorTabs.has(filter.error)) errorTabs.set(filter.error, 0)
+
+  // A choice resets the narrower choices that follow it.
+  const RESETS = { kind: { state: '', error: '' }, state: { error: '' }, error: {} }
+  const renderTab = (field: keyof typeof RESETS, value: string, name: string, count?: number) => (
+    <button
+      key={value}
+      type="button"
+      aria-pressed={filter[field] === value}
+      onClick={() => route.update({ ...RESETS[field], offset: '', [field]: value })}
+    >
+      {escapeUnprintable(name)} {count !== undefined && <span class="quiet">{withCommas(count)}</span>}
+    </button>
+  )
+
+  return (
+    <div class="tools">
+      <input
+        type="search"
+        aria-label="Find a key or a process"
+        placeholder="Find a key or a process"
+        value={filter.search}
+        onInput={({ currentTarget }) => route.update({ search: currentTarget.value, offset: '' })}
+      />
+      {kindTabs.length > 0 && (
+        <div class="tabs">
+          {renderTab('kind', '', 'All', keyCount)}
+          {kindTabs.map(([kind, name]) => renderTab('kind', kind, name, counts[kind]))}
+        </div>
+      )}
+      {(filter.state !== '' || canHaveSchedules) && (
+        <div class="tabs">
+          {renderTab('state', '', 'Any state')}
+          {STATE_TABS.map(([state, name]) => renderTab('state', state, name, stateCounts[state]))}
+        </div>
+      )}
+      {filter.state === 'failed' && errorTabs.size > 0 && (
+        <div class="tabs errors">
+          {renderTab('error', '', 'Any error')}
+          {[...errorTabs].map(([error, count]) => renderTab('error', error, error, count))}
+        </div>
+      )}
+    </div>
+  )
+}
+
+function Pager({ view: { offset = 0, rows, matches, polledMs }, route }: Omit<ListProps, 'filter'>) {
+  const renderButton = (name: string, target: number) => (
+    <button
+      type="button"
+      disabled={target < 0 || target >= matches}
+      onClick={() => route.update({ offset: String(target || '') })}
+    >
+      {name}
+    </button>
+  )
+
+  return (
+    <p class="more has-buttons">
+      <span>
+        {offset === 0 ? 'First ' : `${withCommas(offset + 1)}–`}
+        {withCommas(offset + rows.length)} of {withCommas(matches)}
+        {polledMs === undefined && ' read so far'}.
+      </span>
+      {renderButton('Previous', offset - ROWS_PER_PAGE)}
+      {renderButton('Next', offset + ROWS_PER_PAGE)}
+    </p>
+  )
+}
+
+function EmptyList({ view, filter }: Omit<ListProps, 'route'>) {
+  const search = filter.search.trim()
+  if (filter.state || filter.set) return <p class="empty">No schedule matches.</p>
+  if (search) {
+    return (
+      <p class="empty">
+        No key or process with this name was seen.{' '}
+        <a href={linkTo(search)}>Look up {escapeUnprintable(search)} in the store</a>
+      </p>
+    )
+  }
+
+  return (
+    <p class="empty">
+      {view.error ? 'No keys found.' : 'No keys are currently held.'}
+      {!view.error && countKeys(view) === 0 && (
+        <span class="hint">{NO_TASKS_HINT}, including its schema, table or prefix.</span>
+      )}
+    </p>
+  )
+}

@@ -1,0 +1,68 @@
+// What the page of a key says about the result of an action. A notice names its subject, and disappears when it no
+// longer applies.
+import { useEffect, useState } from 'preact/hooks'
+import type { KeyView, LeaseAction, TaskAction } from '../src/ui/views.js'
+
+export type Action = LeaseAction | TaskAction
+
+const SHOWN_FOR_MS = 20_000
+
+export interface Notice {
+  readonly text: string
+  /** Without it, the notice stays until the next one. */
+  appliesTo?(view: KeyView): boolean
+}
+
+const VERBS: Record<Action, string> = {
+  stop: 'stop the holder of',
+  free: 'release',
+  runNow: 'run',
+  retry: 'retry',
+  pause: 'pause',
+  resume: 'resume',
+  forget: 'forget',
+}
+
+/** Whether a view shows what the action is meant to achieve. */
+const IS_IN_EFFECT: Record<Action, (view: KeyView) => boolean> = {
+  stop: ({ row }) => row.isStopping,
+  free: ({ lease }) => lease === undefined,
+  runNow: ({ row }) => row.schedule?.requestedMs !== undefined,
+  retry: ({ row }) => row.schedule?.requestedMs !== undefined,
+  pause: ({ row }) => row.schedule?.pausedMs !== undefined,
+  resume: ({ row }) => row.schedule?.pausedMs === undefined,
+  forget: ({ task }) => task === undefined,
+}
+
+/** `holder` names the processes that the user saw holding the key. */
+export function describeResult(action: Action, isDone: boolean, key: string, holder: string): Notice {
+  const holderChanged = `Nothing was done, because ${holder} no longer holds ${key}. To stop any holder, use "holdfast revoke".`
+  const texts: Record<Action, [done: string, nothingToDo: string]> = {
+    stop: [`Asked ${holder} to stop. A holder notices at its next renewal.`, holderChanged],
+    free: [`Took ${key} away from ${holder}.`, holderChanged],
+    // These two need no success message, because key-page.tsx shows a notice for as long as the run is pending.
+    runNow: ['', `A run of ${key} was already requested.`],
+    retry: ['', `${key} has no run to retry, or a run was already requested.`],
+    pause: [`Paused ${key}. Any run in progress will continue.`, `${key} was already paused.`],
+    resume: [`Resumed ${key}.`, `${key} was not paused.`],
+    forget: [`Deleted the records of ${key}.`, `${key} has no records.`],
+  }
+  // A released key can have its next holder at once, so that notice goes only with time.
+  const followsState = isDone ? action !== 'free' : action === 'pause' || action === 'resume'
+  return { text: texts[action][isDone ? 0 : 1], appliesTo: followsState ? IS_IN_EFFECT[action] : () => true }
+}
+
+export const describeFailure = (action: Action, key: string, reason: string): Notice => ({
+  text: `Could not ${VERBS[action]} ${key}. ${reason}`,
+  appliesTo: (view) => !IS_IN_EFFECT[action](view),
+})
+
+/** `count` is the number of notices so far. */
+export function useNotice(): { notice: Notice | undefined; count: number; show(notice: Notice): void } {
+  const [{ notice, count }, setState] = useState<{ notice?: Notice; count: number }>({ count: 0 })
+  useEffect(() => {
+    const timer = notice?.appliesTo && setTimeout(() => setState({ count }), SHOWN_FOR_MS)
+    return () => clearTimeout(timer)
+  }, [notice])
+  return { notice, count, show: (next) => setState((state) => ({ notice: next, count: state.count + 1 })) }
+}
