@@ -135,7 +135,7 @@ it('a retry is skipped if a worker consumes the request of a colleague just befo
 })
 
 it('with retryFailed, a batch waits until the attempts are used up, and then repeats each run once', async () => {
-  const outage = await createOutage(2, { retryFailed: ({ attempt }) => (attempt < 2 ? 60_000 : undefined) })
+  const outage = await createOutage(2, { retryFailed: ({ attempt }) => (attempt < 2 ? 60_000 : null) })
   const { clock, broken, runs } = outage
   broken.add('0').add('1')
   expect(await (await openBatch(outage))()).toEqual([])
