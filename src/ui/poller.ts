@@ -28,6 +28,8 @@ const INSPECTION_REUSE_MS = 1_000
 const INSPECT_TIMEOUT_MS = 5_000
 /** A browser's request waits at most this long for the store. After that, it is answered with the data read so far. */
 const REQUEST_WAIT_MS_MAX = 2_000
+/** If listings take longer, requests are answered from the previous one, so that filters respond without delay. */
+const SLOW_LISTING_MS = 500
 /**
  * The first listing of a large store is slow. Once it has read this many keys, the waiting browsers get their answer.
  * The listing continues in the background.
@@ -82,7 +84,8 @@ export class Poller {
 
     const poll = this.#pollAndReschedule().then(this.#firstDataReady.resolve)
     const dataReady = this.polledMs === undefined ? this.#firstDataReady.promise : poll
-    await waitAtMost(this.#context.alarms, REQUEST_WAIT_MS_MAX, dataReady)
+    const isListingSlow = (this.#listingDurationsMs.at(-1) ?? 0) > SLOW_LISTING_MS
+    if (!isListingSlow) await waitAtMost(this.#context.alarms, REQUEST_WAIT_MS_MAX, dataReady)
   }
 
   /**

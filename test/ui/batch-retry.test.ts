@@ -46,6 +46,22 @@ it.each([
   expect((await clock.advanceUntil(fetchListView(ui, { offset }))).offset).toBe(expected)
 })
 
+it('on a large store, a filter does not wait for the listing in progress', async () => {
+  const { clock, store, ui } = await createOutage(2)
+  const { list } = { ...store }
+  vi.spyOn(store, 'list').mockImplementation(async function* (options) {
+    await new Promise<void>((resolve) => clock.setTimer(1_500, resolve))
+    yield* list(options)
+  })
+  await clock.advanceUntil(fetchListView(ui))
+  await clock.advance(1_100) // the second listing has just begun
+  const askedAtMs = clock.wallMs()
+
+  const view = await clock.advanceUntil(fetchListView(ui, { state: 'failed' }))
+
+  expect(view).toMatchObject({ matches: 2, nowMs: askedAtMs })
+})
+
 it('the filter for the error 401 does not select the tenant 401', async () => {
   const { clock, ui } = await createOutage(402)
 
