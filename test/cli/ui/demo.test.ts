@@ -1,6 +1,6 @@
 // Walks through `holdfast ui --demo` in Chromium, and saves screenshots in .cache/screenshots. The demo runs several
 // processes that fail on purpose: one never releases its key, one job always throws, and each leader is killed.
-// The README's docs/page.png shows the same view as list-1280-light.png.
+// The README's docs/page.png is the top of list-1280-light.png.
 import { existsSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import type { Page } from 'playwright-core'
