@@ -2,12 +2,10 @@
 // a task: an election, a schedule or a partitioned job. All keys of a task, such as `orders#0` and `orders#plan`, share
 // one row.
 import { getOrInsert } from '../core/maps.js'
-import { parseSetName } from '../protocol/claims.js'
 import { inferRunAwaitingPermit } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
-import { buildTaskStatus, partitionCount, resolveTaskName } from '../tasks/health/records.js'
+import { buildTaskStatus, findSetName, partitionCount, resolveTaskName } from '../tasks/health/records.js'
 import type { ScheduleStatus, TaskStatus } from '../tasks/health/status.js'
-import { PROGRESS_SUFFIX } from '../tasks/schedule/progress.js'
 import { findRunForTerm, type KeyHistory, type StoreHistory } from './history.js'
 import type { PartitionsView, ProblemView, Row, RowKind, ScheduleView, Term } from './views.js'
 
@@ -133,7 +131,7 @@ function buildScheduleView(status: ScheduleStatus, history: StoreHistory, nowMs:
   const permitFields = mayWaitForPermit && { mayWaitForPermit, waitingRun: inferRunAwaitingPermit(status, nowMs) }
   const nextRunFields = { nextMs, nextAttemptMs, ...permitFields, ...(isRemoved && { isRemoved }) }
   const requestFields = { pausedMs, requestedMs, retryMs, retryableMs }
-  const set = parseSetName(status.key, history.recordOf(status.key + PROGRESS_SUFFIX)?.claim ?? '')
+  const set = findSetName(status.key, history.recordOf)
   const failure = runs.find(({ outcome }) => outcome !== 'ok' && outcome !== 'running')
   const error = status.failuresInARow > 0 || failure === runs[0] ? failure?.error : undefined
   return { lastRun: runs[0], set, error, pattern, timezone, ...nextRunFields, ...requestFields }
