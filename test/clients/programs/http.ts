@@ -57,14 +57,10 @@ export const POST: (request: NextRequest, context: Context) => Promise<Response>
 
 /** Code that knows only the handler's first two arguments. */
 export function withTwoArguments(plainHandler: IdempotentHandler, request: Request): Promise<Response>[] {
-  const unprotected: typeof makeIdempotent = (inner: IdempotentHandler) => async (request: Request) =>
-    inner(request, undefined)
-  const derived: Parameters<typeof makeIdempotent>[0] = (request, run) => plainHandler(request, run)
   const guard = fenced({ key: () => 'invoice:42', admit() {} })
-  const routes: ReturnType<typeof makeIdempotent>[] = [
+  const routes: ((request: Request) => Promise<Response>)[] = [
     makeIdempotent((...args) => plainHandler(...args)),
     guard(makeIdempotent(async (request, run) => plainHandler(request, run))),
-    unprotected(derived),
     ...[plainHandler].map(makeIdempotent),
   ]
   return [guard(makeIdempotent(plainHandler))(request), ...routes.map((route) => route(request))]
