@@ -136,6 +136,17 @@ describe.each(setups)('$name', ({ connect }) => {
     expect(cacheA.events).toEqual([])
   })
 
+  it("peek returns the other cache's entry until its tag is invalidated, and never loads", async () => {
+    const { table, rowsA, rowsB, cacheA } = openTwoCaches({ tags })
+    await rowsA.get(1)
+
+    expect([await rowsB.peek(1), await rowsB.peek(2)]).toEqual([table.read(1), undefined])
+
+    await cacheA.invalidateTag(SHARED_TAG)
+    expect(await rowsB.peek(1)).toBeUndefined()
+    expect(table.loads).toBe(1)
+  })
+
   it.each(['key', 'tag'])(
     'if its %s is invalidated during a load, no later read gets the loaded value',
     async (invalidated) => {
