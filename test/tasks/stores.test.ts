@@ -198,6 +198,24 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     },
   )
 
+  itWithSchedules('three clients start one first run with runIfNew, and one run for a Date', async () => {
+    const runs: string[] = []
+    const date = new Date()
+    const inAYear = new Date(Date.now() + 365 * 86_400_000)
+    const timetable = { nextRun: (after: Date) => (after < inAYear ? inAYear : null) }
+    const newTasks = clients.map((leases) =>
+      leases.schedule('new', timetable, { runIfNew: true }, () => runs.push('new')),
+    )
+    const dateTasks = clients.map((leases) => leases.schedule('date', date, () => runs.push('date')))
+
+    await Promise.all(dateTasks.map(({ done }) => done))
+    const hasSucceeded = async () => (await clients[0]?.inspect('new'))?.scheduleDetails?.runs[0]?.outcome === 'ok'
+    await waitPatientlyUntil('the first run', hasSucceeded)
+    await Promise.all(newTasks.map(stop))
+
+    expect(runs.sort()).toEqual(['date', 'new'])
+  })
+
   itWithSchedules('with restartInterrupted, another client restarts a run whose task was stopped', async () => {
     const runTimes: Date[] = []
     const tasks = clients.map((leases) =>
