@@ -208,10 +208,11 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     )
     const dateTasks = clients.map((leases) => leases.schedule('date', date, () => runs.push('date')))
 
-    await Promise.all(dateTasks.map(({ done }) => done))
-    const hasSucceeded = async () => (await clients[0]?.inspect('new'))?.scheduleDetails?.runs[0]?.outcome === 'ok'
-    await waitPatientlyUntil('the first run', hasSucceeded)
-    await Promise.all(newTasks.map(stop))
+    for (const name of ['new', 'date']) {
+      const hasSucceeded = async () => (await clients[0]?.inspect(name))?.scheduleDetails?.runs[0]?.outcome === 'ok'
+      await waitPatientlyUntil(`the run of ${name}`, hasSucceeded)
+    }
+    await Promise.all([...newTasks, ...dateTasks].map(stop))
 
     expect(runs.sort()).toEqual(['date', 'new'])
   })

@@ -1,6 +1,7 @@
 // A schedule with a `Date` runs once per name. The tests run in virtual time, and begin at 03:00.
 import { beforeEach, expect, it } from 'vitest'
 import { fixed, nextTimes, type ScheduleOptions } from '../../../src/index.js'
+import type { BackgroundTask } from '../../../src/tasks/task.js'
 import { MIDNIGHT } from '../cluster.js'
 import { HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND } from '../health/observed-cluster.js'
 
@@ -23,7 +24,7 @@ function startWorker(hour: number, options: ScheduleOptions = {}, { leases } = c
     if (shouldFail) throw new Error('broken')
   })
   const worker = { hasEnded: false, stop: () => cluster.advanceUntilSettled(task.stop()) }
-  void task.done.then(() => (worker.hasEnded = true))
+  void (task as BackgroundTask).done.then(() => (worker.hasEnded = true))
   return worker
 }
 
