@@ -44,13 +44,15 @@ it.for(LIBRARIES)('with $name, a cache needs the adapter that the error names, o
     const read = (cache) => cache.namespace('rows').get(1, () => 'loaded')
     const outcomeOf = async (work) => Promise.resolve().then(work).catch((error) => error.message)
 
-    const onlyLoaded = await outcomeOf(() => read(createCache()))
+    const warmCache = createCache()
+    const onlyLoaded = await outcomeOf(() => read(warmCache))
     const earlyCache = createCache()
     ${library.setUp}
     console.log(JSON.stringify({
       onlyLoaded,
       creation: await outcomeOf(() => createCache()),
       firstRead: await outcomeOf(() => read(earlyCache)),
+      readAfterWarmUp: await outcomeOf(() => warmCache.namespace('others').get(1, () => 'loaded')),
       laterWrite: await outcomeOf(() => earlyCache.namespace('rows').update(1, async () => 'written')),
       withAdapter: await outcomeOf(() => read(createCache({ ambientTransactions: ${library.adapter} }))),
       withFalse: await outcomeOf(() => read(createCache({ ambientTransactions: false }))),
@@ -65,6 +67,7 @@ it.for(LIBRARIES)('with $name, a cache needs the adapter that the error names, o
     onlyLoaded: 'loaded',
     creation: refusal,
     firstRead: refusal,
+    readAfterWarmUp: refusal,
     laterWrite: refusal,
     withAdapter: 'loaded',
     withFalse: 'loaded',
