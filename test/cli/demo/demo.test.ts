@@ -91,7 +91,7 @@ describe('demo', () => {
       signal: null,
       stdout: '',
       stderr:
-        'holdfast: a redis: URL has no parameter "prefx"; it takes prefix, holdfast.prefix, retentionMs, endedRetentionMs, replicas, replicasTimeoutMs, username, password, family, tls, ssl, socket, path, db\n',
+        'holdfast: a redis: URL has no parameter "prefx"; it takes prefix, holdfast.prefix, retentionMs, endedRetentionMs, replicas, replicasTimeoutMs, allowEviction, username, password, family, tls, ssl, socket, path, db\n',
     })
     expect((await workspace.holdfast('demo', '--store', 'sqlite:no/folder/x.db')).code).toBe(69)
   })

@@ -3,7 +3,6 @@
 //
 // For example, key A is written at 10:00, the clock jumps to 9:00, and key B is leased until 9:01. Using A then raises
 // the offset by an hour, which would expire B while its holder still works. So the raise also extends B by an hour.
-// Adjusting only A would not work: Holdfast 1.6 on the same file would raise the offset later, and take held keys.
 //
 // A raise only catches up with the last write of its key, so one jump can cause a raise for each key used before it.
 // If the clock goes back twice before the store notices, a lease can expire early. A fence still protects the writes.
