@@ -1,7 +1,6 @@
 // A schedule with a `Date` runs once per name. The tests run in virtual time, and begin at 03:00.
 import { beforeEach, expect, it } from 'vitest'
 import { fixed, nextTimes, type ScheduleOptions } from '../../../src/index.js'
-import type { BackgroundTask } from '../../../src/tasks/task.js'
 import { MIDNIGHT } from '../cluster.js'
 import { HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND } from '../health/observed-cluster.js'
 
@@ -23,9 +22,7 @@ function startWorker(hour: number, options: ScheduleOptions = {}, { leases } = c
     startedHours.push(msSinceMidnight(scheduledFor) / HOUR)
     if (shouldFail) throw new Error('broken')
   })
-  const worker = { hasEnded: false, stop: () => cluster.advanceUntilSettled(task.stop()) }
-  void (task as BackgroundTask).done.then(() => (worker.hasEnded = true))
-  return worker
+  return { stop: () => cluster.advanceUntilSettled(task.stop()) }
 }
 
 /** Stores the schedule, and stops its worker a second later. */
@@ -40,18 +37,17 @@ async function backfill(hour: number): Promise<void> {
   await cluster.advance(MINUTE)
 }
 
-it('one process runs it at its date, all tasks end, and a later deploy neither repeats nor reports it', async () => {
-  const workers = [startWorker(4), startWorker(4), startWorker(4)]
+it('one process runs it at its date, and a later deploy neither repeats nor reports it', async () => {
+  for (const _ of [1, 2, 3]) startWorker(4)
   await cluster.advanceTo(4 * HOUR - 1)
   expect(startedHours).toEqual([])
   expect((await cluster.readTaskStatus('schedule')).pattern).toBe('once at 2026-01-01T04:00:00.000Z')
 
   await cluster.advanceTo(4.5 * HOUR)
-  workers.push(startWorker(4))
+  startWorker(4)
   await cluster.advanceTo(6 * HOUR)
 
   expect(startedHours).toEqual([4])
-  expect(workers.map(({ hasEnded }) => hasEnded)).toEqual([true, true, true, true])
   expect([...cluster.events('schedule-misconfigured'), ...cluster.events('run-skipped')]).toEqual([])
   expect(await cluster.readProblems()).toEqual([])
 })
@@ -87,8 +83,8 @@ it('a new schedule runs a past date within maxLateMs', async () => {
   expect(startedHours).toEqual([1])
 })
 
-it('an older date is reported as skipped, and its task stays until a backfill has succeeded', async () => {
-  const worker = startWorker(1)
+it('an older date is reported as skipped, and can be backfilled', async () => {
+  startWorker(1)
   await cluster.advance(10 * MINUTE)
   expect(startedHours).toEqual([])
   expect(cluster.events('run-skipped')).toHaveLength(1)
@@ -96,13 +92,12 @@ it('an older date is reported as skipped, and its task stays until a backfill ha
   await backfill(1)
 
   expect(startedHours).toEqual([1])
-  expect(worker.hasEnded).toBe(true)
   expect(await cluster.readProblems()).toEqual([])
 })
 
-it('a failed run is not repeated, and its task stays for a backfill', async () => {
+it('a failed run is not repeated, and can be backfilled', async () => {
   shouldFail = true
-  const worker = startWorker(4)
+  startWorker(4)
   await cluster.advanceTo(4.5 * HOUR)
   expect(startedHours).toEqual([4])
 
@@ -110,18 +105,38 @@ it('a failed run is not repeated, and its task stays for a backfill', async () =
   await backfill(4)
 
   expect(startedHours).toEqual([4, 4])
-  expect(worker.hasEnded).toBe(true)
 })
 
 it('retryFailed repeats the run', async () => {
   shouldFail = true
-  const worker = startWorker(4, { retryFailed: fixed({ delayMs: MINUTE }) })
+  startWorker(4, { retryFailed: fixed({ delayMs: MINUTE }) })
   await cluster.advanceUntil(() => startedHours.length === 2, 2 * HOUR)
   shouldFail = false
   await cluster.advanceTo(5 * HOUR)
 
   expect(startedHours).toEqual([4, 4, 4])
-  expect(worker.hasEnded).toBe(true)
+})
+
+it('after its run has succeeded, the task serves a manual run at once, and forget is refused', async () => {
+  startWorker(4)
+  await cluster.advanceTo(5 * HOUR)
+
+  await cluster.operate('runNow')
+  await cluster.advance(MINUTE)
+
+  expect(startedHours.map(Math.floor)).toEqual([4, 5])
+  await expect(cluster.advanceUntilSettled(cluster.observer.leases.forget('job'))).rejects.toThrow(/in use|still/)
+})
+
+it('the task keeps the process alive only until its run has succeeded', async () => {
+  const node = cluster.start()
+  startWorker(4, {}, node)
+  await cluster.advance(MINUTE)
+  expect(node.process.keepsAlive).toBe(true)
+
+  await cluster.advanceTo(4.1 * HOUR)
+
+  expect(node.process.keepsAlive).toBe(false)
 })
 
 it('a manual run does not replace the scheduled one', async () => {

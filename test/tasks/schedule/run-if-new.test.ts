@@ -2,6 +2,7 @@
 import { beforeEach, expect, it } from 'vitest'
 import type { ScheduleOptions } from '../../../src/index.js'
 import type { Node } from '../cluster.js'
+import { MIDNIGHT } from '../cluster.js'
 import { HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND } from '../health/observed-cluster.js'
 import { HOURLY_AT_10, TenantCluster } from './each/tenant-cluster.js'
 
@@ -107,6 +108,16 @@ it('forget makes a schedule new again', async () => {
   await cluster.advanceTo(30 * MINUTE)
 
   expect(startedMinutes).toEqual([10, 20])
+})
+
+it('a row gets no run before its startsAt', async () => {
+  const tenants = new TenantCluster()
+  tenants.rows = [{ id: 1, everyMs: HOUR, startsAt: new Date(MIDNIGHT + 9 * MINUTE) }]
+  tenants.startWorker({ runIfNew: true })
+
+  await tenants.advanceTo(15 * MINUTE)
+
+  expect(tenants.scheduledMinutes(1)).toEqual([9])
 })
 
 it('scheduleEach gives each new row a first run, within its limit', async () => {
