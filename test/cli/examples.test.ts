@@ -14,7 +14,7 @@ const fullExampleLines = ['README.md', 'packages/cli/README.md', ...docsPaths.fi
   .flatMap((page) => readFileSync(new URL(page, root), 'utf8').match(/^```sh\n[\s\S]*?^```/gm) ?? [])
   .flatMap((block) => block.match(/(?<=^(npx )?holdfast ).+/gm) ?? [])
 /** The arguments alone. */
-const examples = fullExampleLines.map((line) => line.replace(/ +[#|] .*/, ''))
+const examples = fullExampleLines.map((line) => line.replace(/ +([#|] .*|\\$)/, ''))
 
 /** How to tell that a command which keeps running has started. */
 const HAS_STARTED: Record<string, (workspace: Workspace, running: RunningProcess) => unknown> = {

@@ -26,7 +26,15 @@ async function runAsReadOnlyUser(workspace: Workspace, env: NodeJS.ProcessEnv, .
 it('without a home directory, run asks the user to choose a store', async () => {
   const workspace = createWorkspace()
 
-  const result = await runAsUnknownUser(workspace, { PATH: workspace.env.PATH }, 'run', 'k', '--', 'true')
+  const result = await runAsUnknownUser(
+    workspace,
+    { PATH: workspace.env.PATH },
+    'run',
+    'k',
+    '--store=local',
+    '--',
+    'true',
+  )
 
   expect(result).toMatchObject({ code: 69, stderr: expect.stringMatching(/no home directory.*HOLDFAST_STORE\n$/) })
 })
@@ -39,6 +47,7 @@ it('if the home directory is read-only, run asks the user to choose a store', as
     { PATH: workspace.env.PATH, HOME: workspace.folder },
     'run',
     'k',
+    '--store=local',
     '--',
     'true',
   )

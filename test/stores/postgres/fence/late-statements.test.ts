@@ -69,7 +69,10 @@ const createJournalRunner =
     }
 
     const failures: unknown[] = []
-    const cache = createCache({ onEvent: (event) => event.type === 'save-failed' && failures.push(event.cause) })
+    const cache = createCache({
+      ambientTransactions: false,
+      onEvent: (event) => event.type === 'save-failed' && failures.push(event.cause),
+    })
     const writeBehind = postgresJournal<number, number>(client, { save: write, delete: write, saveTimeoutMs: 600_000 })
     const values = cache.namespace(uniqueName(), { load: (_: number) => 0, writeBehind })
 
