@@ -5,7 +5,7 @@ import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { warn } from '../../../core/warnings.js'
 import { tablesRepairedWarning } from '../../shared/sql/schema.js'
-import { prepareReader, rollbackQuietly, type SqliteDatabase } from './client.js'
+import { inWriteTransaction, prepareReader, type SqliteDatabase } from './client.js'
 import { isMissingTable } from './failure.js'
 import { warnIfCanLoseWrites } from './version.js'
 
@@ -59,20 +59,9 @@ export function takeWriteLock(db: SqliteTransactionDatabase, quotedTable: string
 
 /** Like `takeWriteLock`, for a write that may also run outside a transaction. */
 export function withWriteLock<Result>(db: SqliteTransactionDatabase, quotedTable: string, write: () => Result): Result {
-  if (!isLibsql(db) || isInTransaction(db)) {
-    takeWriteLock(db, quotedTable)
-    return write()
-  }
-
-  db.exec('BEGIN IMMEDIATE')
-  try {
-    const result = write()
-    db.exec('COMMIT')
-    return result
-  } catch (error) {
-    rollbackQuietly(db)
-    throw error
-  }
+  if (isLibsql(db) && !isInTransaction(db)) return inWriteTransaction(db, write)
+  takeWriteLock(db, quotedTable)
+  return write()
 }
 
 interface ApplicationTable {

@@ -1,6 +1,6 @@
 // Creates, checks and repairs the tables in the store's SQLite file.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
-import { prepareReader, rollbackQuietly, type SqliteDatabase } from '../driver/client.js'
+import { inWriteTransaction, prepareReader, type SqliteDatabase } from '../driver/client.js'
 
 /** Marks the file as Holdfast's: "Hldf" in ASCII. */
 const APPLICATION_ID = 0x486c6466
@@ -152,8 +152,7 @@ function checkFileIdentity({ applicationId, version, tableCount }: FileIdentity,
 }
 
 function createMissingTables(db: SqliteDatabase, path: string): string[] {
-  db.exec('BEGIN IMMEDIATE')
-  try {
+  return inWriteTransaction(db, () => {
     // Another process may have created or repaired the tables before this one got the lock.
     checkFileIdentity(readFileIdentity(db), path)
     const lostTables = findLostTables(db)
@@ -161,10 +160,6 @@ function createMissingTables(db: SqliteDatabase, path: string): string[] {
     db.exec(SCHEMA)
     // The next write of an idempotency record creates `holdfast_record` and the row `has_records` again.
     if (lostTables.includes('holdfast_record')) db.exec(`DELETE ${FROM_RECORDS_MARKER_SQL}`)
-    db.exec('COMMIT')
     return lostTables
-  } catch (error) {
-    rollbackQuietly(db)
-    throw error
-  }
+  })
 }
