@@ -1,6 +1,7 @@
 // If the HTTP API of Supabase or Neon exposes the table of records, anyone with the public API key can read saved
 // results, and forge them (see driver/http-api.ts). So no key is claimed until the table has been seen hidden.
 import { StoreError } from '../../../core/errors.js'
+import { singleFlight } from '../../../core/single-flight.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { findExposedTables, tryHideSql } from '../driver/http-api.js'
 import type { RecordsSql } from './sql.js'
@@ -10,7 +11,6 @@ export class ExposureCheck {
   hasPassed = false
   readonly #shipped: RecordsSql['shipped']
   readonly #mayHide: boolean
-  #runningOnPool: Promise<void> | undefined
 
   constructor(shipped: RecordsSql['shipped'], { migrate }: { readonly migrate: boolean }) {
     this.#shipped = shipped
@@ -37,10 +37,5 @@ export class ExposureCheck {
   }
 
   /** Like `run`, but concurrent calls share one check. A transaction cannot share it, and cannot wait for the pool. */
-  runOnPool(pool: Executor): Promise<void> {
-    this.#runningOnPool ??= this.run(pool).finally(() => {
-      this.#runningOnPool = undefined
-    })
-    return this.#runningOnPool
-  }
+  readonly runOnPool: (pool: Executor) => Promise<void> = singleFlight((pool) => this.run(pool))
 }
