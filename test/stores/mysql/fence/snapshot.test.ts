@@ -32,6 +32,17 @@ it('admit rejects a transaction that has read a table, and accepts the next one 
   await fence.admit(tx, makeUniqueGrant())
 })
 
+it("admit says that only the session's isolation level counts, and accepts the transaction once that is set", async () => {
+  const statements = ['SET TRANSACTION ISOLATION LEVEL READ COMMITTED', 'BEGIN', 'SELECT * FROM notes']
+  const tx = await runOnConnection('SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ', ...statements)
+
+  await expect(fence.admit(tx, makeUniqueGrant())).rejects.toThrow("Only the session's isolation level counts")
+
+  await tx.rollback()
+  for (const sql of ['SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED', ...statements]) await tx.query(sql)
+  await fence.admit(tx, makeUniqueGrant())
+})
+
 it.each([
   ['statements without a table', ['BEGIN', 'SET @tenant = 1', 'SELECT NOW()', 'SAVEPOINT own']],
   ['a read before the transaction', ['SELECT * FROM notes', 'BEGIN']],

@@ -55,6 +55,15 @@ export function defineGuardTests(engine: 'postgres' | 'mysql', subject: LateStat
       await expect(runFenced((tx) => tx.query('start transaction read write'))).rejects.toThrow('without options')
     })
 
+    it('an inner transaction that is left open fails the call, and stores nothing', async () => {
+      const id = uniqueName()
+
+      const transaction = runFenced((tx) => tx.query('begin').then(() => tx.query(insertNoteSql(id))))
+
+      await expect(transaction).rejects.toThrow('inner transaction is still open')
+      expect(await hasNote(id)).toBe(false)
+    })
+
     it("Drizzle 1's drizzle(tx) uses the fenced connection instead of opening a pool", async () => {
       const { clientOfDrizzleOn } = await import(new URL('drizzle1.ts', LATEST_FOLDER).href)
 
@@ -113,6 +122,89 @@ export function defineGuardTests(engine: 'postgres' | 'mysql', subject: LateStat
       await tx.query('rollback')
       tx.release()
       await pool.query(insertNoteSql(id))
+
+      expect(await hasNote(id)).toBe(true)
+    })
+  })
+
+  describe('with an async subscriber of TypeORM', () => {
+    async function openTypeorm(subscriber: object): Promise<Connection> {
+      const { db, close } = await (await loadOrms()).TypeORM(subject.ormOptions())
+      onTestFinished(async () => void (await close()))
+      Object(db).subscribers.push(subscriber)
+      return db
+    }
+
+    const runAdmitted = (db: Connection, work: (tx: Connection) => Promise<unknown>): Promise<unknown> =>
+      db.transaction((tx: Connection) => fence.admit(tx as never, makeUniqueGrant()).then(() => work(tx)))
+
+    it.each(['afterQuery', 'afterTransactionRollback'])('a write rejects while %s delays the release', async (hook) => {
+      const id = uniqueName()
+      const rolledBack = deferred()
+      let lateWrite = Promise.resolve()
+      const db = await openTypeorm({
+        async [hook]({ query = 'ROLLBACK' }) {
+          if (query !== 'ROLLBACK') return
+          rolledBack.resolve()
+          await lateWrite.catch(() => {})
+        },
+      })
+
+      const transaction = runAdmitted(db, (tx) => {
+        lateWrite = rolledBack.promise.then(() => tx.query(insertNoteSql(id)))
+        return Promise.reject(BRANCH_FAILURE)
+      })
+
+      await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+      await expect(lateWrite).rejects.toThrow('transaction has ended')
+      expect(await hasNote(id)).toBe(false)
+    })
+
+    it('a write rejects if beforeQuery delays it until after the release', async () => {
+      const id = uniqueName()
+      const released = deferred()
+      let lateWrite = Promise.resolve()
+      const db = await openTypeorm({
+        beforeQuery: ({ query }: { query: string }) => (query.includes(id) ? released.promise : undefined),
+      })
+
+      const transaction = runAdmitted(db, (tx) => {
+        lateWrite = tx.query(insertNoteSql(id))
+        return Promise.reject(BRANCH_FAILURE)
+      })
+      await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+      released.resolve()
+
+      await expect(lateWrite).rejects.toThrow('transaction has ended')
+      expect(await hasNote(id)).toBe(false)
+    })
+
+    it("the subscriber's own write is stored, and so is one after an awaited rollback", async () => {
+      const [auditId, noteId] = [uniqueName(), uniqueName()]
+      const db = await openTypeorm({
+        afterTransactionRollback: ({ manager }: Connection) => manager.query(insertNoteSql(auditId)),
+      })
+      const runner = db.createQueryRunner()
+
+      await expect(runAdmitted(runner.manager, () => Promise.reject(BRANCH_FAILURE))).rejects.toBe(BRANCH_FAILURE)
+      await runner.query(insertNoteSql(noteId)).finally(() => runner.release())
+
+      expect(await Promise.all([auditId, noteId].map(hasNote))).toEqual([true, true])
+    })
+
+    it("a write that beforeQuery delays past a nested transaction's rollback is stored", async () => {
+      const id = uniqueName()
+      const rolledBack = deferred()
+      const db = await openTypeorm({
+        beforeQuery: ({ query }: { query: string }) => (query.includes(id) ? rolledBack.promise : undefined),
+      })
+
+      await runAdmitted(db, (tx) =>
+        Promise.all([
+          tx.query(insertNoteSql(id)),
+          tx.transaction(() => Promise.reject(BRANCH_FAILURE)).catch(() => rolledBack.resolve()),
+        ]),
+      )
 
       expect(await hasNote(id)).toBe(true)
     })

@@ -373,6 +373,28 @@ export function defineLateStatementTests(engine: 'postgres' | 'mysql', subject: 
     return // The remaining tests are for MySQL.
   }
 
+  it.each([
+    ['resolves if the application gives up', false],
+    ['rejects once a write was refused', true],
+  ])('after a caught deadlock, the commit stores nothing, and %s', async (_, writesAgain) => {
+    const [ownId, rivalId] = [uniqueName(), uniqueName()]
+    const rival = await beginHeavyTransaction(insertNoteSql(rivalId))
+
+    const outcome = await plainDriverRunner({ releases: true })()
+      .runFenced(makeUniqueGrant(), async (write) => {
+        await write(ownId)
+        const rivalWrite = waitForRowLockWait().then(() => rival.query(insertNoteSql(ownId)))
+        await expect(write(rivalId)).rejects.toSatisfy(isDeadlock)
+        await rivalWrite
+        if (writesAgain) await startWrite(write, uniqueName()).catch(() => {})
+      })
+      .catch((error: unknown) => error)
+    await rival.query('rollback')
+
+    expect(outcome).toSatisfy(writesAgain ? isDeadlock : (error) => error === undefined)
+    expect(await hasNote(ownId)).toBe(false)
+  })
+
   it('prepared statements of mysql2 that are queued behind the rollback settle, and store nothing', async () => {
     const runner = fenceTransactionRunner((tx) => (id) => Object(tx).query(insertNoteSql(id)))()
 
