@@ -17,7 +17,7 @@ const { leases, records, cache, pool, close } = {
 }[kind]()
 if (ending === 'signal') shutdownOnSignals({ leases, close })
 
-await leases.hold('worker', async ({ signal }) => {
+leases.elect('worker', async ({ signal }) => {
   const aborted = next(signal, 'abort')
   if (ending === 'signal') process.kill(process.pid, 'SIGTERM')
   else close()

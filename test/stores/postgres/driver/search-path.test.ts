@@ -144,13 +144,16 @@ describe('the CLI', () => {
     expect(listing).toMatchObject({ code: 0, stdout: expect.stringContaining(LOCK) })
   })
 
-  it.each([...QUERIES, 'schema=preview'])(
-    'doctor rates %s as a problem, unless the URL has holdfast.schema',
-    async (query) => {
-      const advice = expect.stringMatching(refusalOf('preview'))
+  it("doctor rejects Prisma's schema=preview, and names holdfast.schema", async () => {
+    const result = await runCli('schema=preview', 'doctor')
 
-      expect(await findSearchPath(query)).toMatchObject({ level: 'problem', read: 'preview', advice })
-      expect(await findSearchPath(`${query}&holdfast.schema=public`)).toMatchObject({ level: 'ok' })
-    },
-  )
+    expect(result).toMatchObject({ code: 64, stderr: expect.stringContaining('holdfast.schema') })
+  })
+
+  it.each(QUERIES)('doctor rates %s as a problem, unless the URL has holdfast.schema', async (query) => {
+    const advice = expect.stringMatching(refusalOf('preview'))
+
+    expect(await findSearchPath(query)).toMatchObject({ level: 'problem', read: 'preview', advice })
+    expect(await findSearchPath(`${query}&holdfast.schema=public`)).toMatchObject({ level: 'ok' })
+  })
 })
