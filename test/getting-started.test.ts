@@ -5,8 +5,8 @@ import { once } from 'node:events'
 import { text } from 'node:stream/consumers'
 import ts from 'typescript'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { docExamples, readPostgresSetUps, SET_UP_PAGE } from '../scripts/examples/found.js'
-import { DATABASES, hasCache, modulesOf } from '../scripts/examples/set-up.js'
+import { docExamples, readPostgresSetUps, SET_UP_PAGE, sqlOf } from '../scripts/examples/found.js'
+import { DATABASES, hasCache, hasFence, modulesOf } from '../scripts/examples/set-up.js'
 import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
 import { waitUntilNotListening } from './servers/keep-alive.js'
 import { MongodbServer } from './servers/mongodb.js'
@@ -104,8 +104,17 @@ import { cache, closeHoldfast } from './leases.mjs'
 
 await cache.close()
 cache.close = () => Promise.reject(new Error('undelivered'))
+await closeHoldfast().catch(({ message }) => console.log(message))`
+
+/** Runs the page's fenced writes, and prints the price afterwards. */
+const FENCE_PROGRAM = `
+import { closeHoldfast, pool } from './leases.mjs'
+
+for (const statement of ${JSON.stringify(sqlOf(SET_UP_PAGE).trim().split('\n'))}) await pool.query(statement)
+await import('./prices.mjs')
+const result = await pool.query('select price from prices')
 await closeHoldfast()
-console.log('closed')`
+console.log((result.rows ?? result[0])[0].price)`
 
 /** Uses the lock store, the records and the fence, and prints where their main tables were created. */
 const TABLE_SCHEMAS_PROGRAM = `
@@ -139,10 +148,10 @@ function buildPayWithDeclines(): string {
   return pay + findExample('function paymentKey(', 'docs/guides/idempotency.md').replace(/^import .*/, '')
 }
 
-/** Returns the output of a script, which must exit by itself with `expectedExitCode`. */
-async function runToCompletion(child: ChildProcess, expectedExitCode = 0): Promise<string> {
+/** Returns the output of a script, which must exit by itself with code 0. */
+async function runToCompletion(child: ChildProcess): Promise<string> {
   const [output, [exitCode]] = await Promise.all([text(child.stdout as NodeJS.ReadableStream), once(child, 'exit')])
-  expect(exitCode).toBe(expectedExitCode)
+  expect(exitCode).toBe(0)
   return output
 }
 
@@ -168,10 +177,12 @@ beforeAll(async () => {
 })
 
 describe('the setup modules for Postgres', () => {
-  const { withoutCache, withCache } = readPostgresSetUps()
+  it('the module with a cache has the same connection and schema as the shorter one', () => {
+    const { withoutCache, withCache } = readPostgresSetUps()
+    const findSettings = (code: string) => code.match(/^const database = .*|^ +schema: .*/gm)
 
-  it('the module with a cache contains every line of the shorter one', () => {
-    expect(withCache.code.split('\n')).toEqual(expect.arrayContaining(withoutCache.code.split('\n')))
+    expect(findSettings(withoutCache.code)).toHaveLength(2)
+    expect(findSettings(withCache.code)).toEqual(findSettings(withoutCache.code))
   })
 
   // Earlier releases printed this module without a schema. With another one, copying it again would move the locks.
@@ -273,6 +284,14 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
       expect(await exitCode).toBe(0)
     })
 
+  if (hasFence(database))
+    it('the fence accepts the writes of two holders, and rejects the one with an old grant', async () => {
+      programs.write('prices', findExample('fence.transaction('))
+      programs.write('fence', FENCE_PROGRAM)
+
+      expect(await runToCompletion(start('fence'))).toBe('STALE_TOKEN\n370\n')
+    })
+
   it('the cron job passes its scheduled time to writeReport', async () => {
     const [reportTime] = await once(start('cron'), 'message')
 
@@ -285,10 +304,10 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
     })
 
   if (hasCache(database))
-    it('if the cache has lost invalidations, closeHoldfast still finishes, and the exit code is 1', async () => {
+    it('if the cache has lost invalidations, closeHoldfast rejects, and the script still exits', async () => {
       programs.write('lost', LOST_INVALIDATIONS_PROGRAM)
 
-      expect(await runToCompletion(start('lost'), 1)).toBe('closed\n')
+      expect(await runToCompletion(start('lost'))).toBe('undelivered\n')
     })
 
   // Users of this example from earlier releases have paid orders under this key. If the example changed the key, an

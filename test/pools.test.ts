@@ -42,7 +42,7 @@ const findPoolLocations = (matches: (pool: (typeof pools)[number]) => boolean) =
 it("the search finds Holdfast's pools and application pools in the docs, the examples and the doc comments", () => {
   for (const isForHoldfast of [true, false]) {
     const locations = findPoolLocations((pool) => pool.isForHoldfast === isForHoldfast).join()
-    expect(locations).toMatch(/docs\/getting-started\.md.*examples\/.*,src\//)
+    expect(locations).toMatch(/docs\/.*examples\/.*,src\//)
   }
 })
 

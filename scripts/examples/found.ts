@@ -70,7 +70,7 @@ const isSetUp = ({ name }: Example): boolean => name === 'leases'
 /** Returns the two variants of `leases.mjs` for Postgres. */
 export function readPostgresSetUps(): { withoutCache: Example; withCache: Example } {
   const [withoutCache, withCache] = parseExamples(read(SET_UP_PAGE), SET_UP_PAGE)
-    .filter(({ code }) => code.startsWith('// leases.mjs\n') && code.includes('postgresStore('))
+    .filter(({ code }) => code.startsWith('// leases.mjs\n') && code.includes('postgresHoldfast('))
     .map((example) => ({ ...example, name: 'leases', cleanUp: '' }))
   if (withoutCache === undefined || withCache === undefined)
     throw new Error(`${SET_UP_PAGE} must print a leases.mjs for Postgres, and then one with a cache`)
@@ -78,7 +78,7 @@ export function readPostgresSetUps(): { withoutCache: Example; withCache: Exampl
 }
 
 /** Matches an import of the `cache` of `leases.mjs`, or a diff that changes it. */
-const CACHE_USE = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'|^-export const cache\b/m
+const CACHE_USE = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'|^- +cache: /m
 
 /** Returns the `leases.mjs` for Postgres, with the cache if `page` uses one. */
 export function setUpFor(page: string): Example {

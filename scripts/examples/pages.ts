@@ -7,7 +7,7 @@ import { compileFolder } from './compiler.js'
 import { docExamples, type Example, LATEST_MODULES, OUTPUT_FOLDER, root, SET_UP_PAGE, slugify } from './found.js'
 import { Program } from './program.js'
 import type { Servers } from './servers.js'
-import { type Database, modulesOf } from './set-up.js'
+import { canRun, type Database, modulesOf } from './set-up.js'
 
 const CONCURRENCY = 4
 const pagesFolder = join(OUTPUT_FOLDER, 'pages')
@@ -23,8 +23,10 @@ interface Run {
 }
 
 const runFolderName = ({ page, database, latest }: Run): string => slugify(`${page}-${latest ?? database}`)
-const selectExamples = ({ page, latest }: Run): Example[] =>
-  docExamples.filter(({ from, code }) => from === page && (latest === undefined || code.includes(` from '${latest}'`)))
+const selectExamples = ({ page, database, latest }: Run): Example[] =>
+  docExamples
+    .filter(({ from, code }) => from === page && canRun(database, code))
+    .filter(({ code }) => latest === undefined || code.includes(` from '${latest}'`))
 
 /** The examples of getting started are parts of a longer program, which closes Holdfast at its end. */
 const cleanUpCode = ({ from, cleanUp }: Example): string =>
@@ -109,7 +111,7 @@ function compile(runs: readonly Run[]): void {
       write(`${entryFileName(example)}.m${language}`, `${code}\n${cleanUpCode(example)}`)
     }
     const modules = modulesOf(run.page, run.database)
-    for (const name of ['leases', 'redis', 'shutdown']) write(`${name}.mjs`, modules[name] ?? '')
+    for (const name of ['leases', 'shutdown']) write(`${name}.mjs`, modules[name] ?? '')
   }
 
   compileFolder(pagesFolder, ['**/*.mjs', '**/*.mts'], {

@@ -4,7 +4,7 @@ import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileFolder } from './compiler.js'
 import { OUTPUT_FOLDER, readPostgresSetUps, root, SET_UP_PAGE } from './found.js'
-import { DATABASES, hasCache, modulesOf } from './set-up.js'
+import { canRun, DATABASES, modulesOf } from './set-up.js'
 
 /** `tsc --init` turns these on, besides `strict`. */
 const STRICTER = { exactOptionalPropertyTypes: true, noUncheckedIndexedAccess: true, verbatimModuleSyntax: true }
@@ -14,8 +14,7 @@ export function checkStrictTypes(): void {
   for (const database of DATABASES) {
     mkdirSync(join(folder, database), { recursive: true })
     for (const [name, code] of Object.entries(modulesOf(SET_UP_PAGE, database))) {
-      if (code.includes('cache.namespace(') && !hasCache(database)) continue
-      writeFileSync(join(folder, database, `${name}.mts`), code)
+      if (canRun(database, code)) writeFileSync(join(folder, database, `${name}.mts`), code)
     }
   }
 
