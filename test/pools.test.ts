@@ -39,11 +39,13 @@ const pools = [...docExamples, ...applicationFiles, ...ofComments].flatMap(({ fr
 const findPoolLocations = (matches: (pool: (typeof pools)[number]) => boolean) =>
   pools.filter(matches).map(({ location }) => location)
 
-it("the search finds Holdfast's pools and application pools in the docs, the examples and the doc comments", () => {
-  for (const isForHoldfast of [true, false]) {
-    const locations = findPoolLocations((pool) => pool.isForHoldfast === isForHoldfast).join()
-    expect(locations).toMatch(/docs\/.*examples\/.*,src\//)
-  }
+it("the search finds Holdfast's pools in the docs, the examples and the doc comments", () => {
+  expect(findPoolLocations((pool) => pool.isForHoldfast).join()).toMatch(/docs\/.*examples\/.*,src\//)
+})
+
+// The example applications get their pool from the setup call.
+it('the search finds application pools in the docs and the doc comments', () => {
+  expect(findPoolLocations((pool) => !pool.isForHoldfast).join()).toMatch(/docs\/.*,src\//)
 })
 
 // Without the timeout, connection attempts to a hung server would fill the pool.
