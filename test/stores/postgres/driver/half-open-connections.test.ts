@@ -33,7 +33,8 @@ it('with the pool that the docs recommend, leases recover from half-open connect
 
   // Evaluates the options of the first `new pg.Pool({ … })` in the docs.
   const docs = readFileSync(join(ROOT, 'docs/stores/postgres.md'), 'utf8')
-  const documentedOptions = new Function(`return ${/new pg\.Pool\((\{.*?\})\)/.exec(docs)?.[1]}`)() as pg.PoolConfig
+  const literal = /new pg\.Pool\((\{.*?\})\)/.exec(docs)?.[1]
+  const documentedOptions = new Function('database', `return ${literal}`)({}) as pg.PoolConfig
   const pool = new pg.Pool({ ...documentedOptions, connectionString: url }).on('error', () => {})
   const store = postgresStore(pool)
   await store.install()
