@@ -112,7 +112,7 @@ it('forget makes a schedule new again', async () => {
 
 it('a row gets no run before its startsAt', async () => {
   const tenants = new TenantCluster()
-  tenants.rows = [{ id: 1, everyMs: HOUR, startsAt: new Date(MIDNIGHT + 9 * MINUTE) }]
+  tenants.list = () => [{ id: 1, everyMs: HOUR, startsAt: new Date(MIDNIGHT + 9 * MINUTE) }]
   tenants.startWorker({ runIfNew: true })
 
   await tenants.advanceTo(15 * MINUTE)
