@@ -331,7 +331,7 @@ describe('the OAuth recipe', () => {
     await once(oldWorker.child.stdout as NodeJS.ReadableStream, 'data')
     respond()
 
-    expect(await exitCode).toBe(143) // the program has no server or task, and no step has failed
+    expect(await exitCode).toBe(0)
     expect(await tenant.readSavedRefreshToken()).toBe('refresh-1')
     expect(await token).toBe('access-1')
     expect(await newWorker.accessToken()).toBe('access-1')

@@ -12,9 +12,6 @@ import { type NodeServer, SERVER_METHODS } from './server.js'
  */
 export const DRAIN_MS_SYMBOL: unique symbol = Symbol.for('holdfast.drainMs')
 
-/** Likewise, whether the client has an election, a schedule or partitions. */
-export const HAS_TASKS_SYMBOL: unique symbol = Symbol.for('holdfast.hasTasks')
-
 /** The default `timeoutMs` exceeds `drainMs` by this much. The usual sum fits into the 30 s that Kubernetes gives. */
 const TIMEOUT_BEYOND_DRAIN_MS = 15_000
 

@@ -2,13 +2,7 @@
 import type { Clock } from '../core/clock.js'
 import { warn } from '../core/warnings.js'
 
-/** `exitCode` is what a shell reports for a process that the signal has killed: 128 plus the signal's number. */
-const SIGNALS = [
-  { name: 'SIGINT', exitCode: 130 },
-  { name: 'SIGTERM', exitCode: 143 },
-] as const
-
-export type Signal = (typeof SIGNALS)[number]
+const SIGNALS = ['SIGINT', 'SIGTERM'] as const
 
 /** Kept on the process under a global symbol, because hot reloads and test runners load the library again. */
 const REGISTRATION: unique symbol = Symbol.for('holdfast.shutdownOnSignals')
@@ -28,7 +22,7 @@ export interface NodeProcess {
 }
 
 export interface SignalHandler {
-  start(signal: Signal, hasOtherListener: boolean): unknown
+  start(hasOtherListener: boolean): unknown
   /** Called when a later handler replaces this one. */
   discard(): void
 }
@@ -41,19 +35,19 @@ export function handleSignals(process: NodeProcess, clock: Clock, handler: Signa
   const registration: Registration = {
     hasStarted: false,
     remove() {
-      for (const { signal, listener } of listeners) process.removeListener(signal.name, listener)
+      for (const { signal, listener } of listeners) process.removeListener(signal, listener)
       handler.discard()
     },
   }
 
-  function onSignal(signal: Signal): void {
+  function onSignal(signal: string): void {
     if (registration.hasStarted) return // one signal can arrive twice, for example through npm
     registration.hasStarted = true
-    handler.start(signal, process.listenerCount(signal.name) > 1)
+    handler.start(process.listenerCount(signal) > 1)
   }
 
   // Run first, because `listenerCount` would miss another listener that was added with `once` and has already run.
-  for (const { signal, listener } of listeners) process.prependListener(signal.name, listener)
+  for (const { signal, listener } of listeners) process.prependListener(signal, listener)
   process[REGISTRATION] = registration
 
   if (previousRegistration === undefined) return

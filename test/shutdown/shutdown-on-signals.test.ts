@@ -60,25 +60,6 @@ function createFixture(drainMs?: number) {
   }
 }
 
-describe('the exit code of a program that has set none', () => {
-  type Fixture = ReturnType<typeof createFixture>
-
-  it.each<[string, string, number | undefined, (fixture: Fixture) => ShutdownOptions]>([
-    ['a script', 'SIGINT', 130, () => ({})],
-    ['a script', 'SIGTERM', 143, () => ({})],
-    ['a script with an empty list of workers', 'SIGTERM', 143, () => ({ workers: new Set() })],
-    ['a server', 'SIGTERM', undefined, () => ({ server: createServer() })],
-    ['a worker', 'SIGTERM', undefined, () => ({ workers: [{ close() {} }] })],
-    ['a schedule', 'SIGTERM', undefined, ({ leases }) => leases.schedule('job', '@daily', () => {}) && {}],
-  ])('%s that gets %s exits with %s', async (_, signal, exitCode, setUp) => {
-    const fixture = createFixture()
-    Reflect.deleteProperty(fixture.fakeProcess, 'exitCode')
-    fixture.install(setUp(fixture))
-
-    expect(await fixture.shutDown(signal)).toContain(`exit ${exitCode} at`)
-  })
-})
-
 describe('timeouts', () => {
   it.each(['SIGINT', 'SIGTERM'])('an idle program exits immediately and silently at %s', async (signal) => {
     const { install, shutDown, loggedErrors } = createFixture()
