@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { pathToFileURL } from 'node:url'
+import mongoose from 'mongoose'
 import { createPool } from 'mysql2/promise'
 import pg from 'pg'
 import { resetGlobals } from './comments-prelude.js'
@@ -22,6 +23,8 @@ for (const path of process.argv.slice(2)) {
     process.exitCode = 1
   })
   await cleanUp()
+  // One example turns this on, after which a cache without Mongoose's adapter would be refused.
+  mongoose.set('transactionAsyncLocalStorage', false)
 }
 // These short examples leave their connections open.
 process.exit()
