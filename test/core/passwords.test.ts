@@ -28,6 +28,10 @@ it.each([
   ['Command failed: PGPASSWORD="red tulip" pg_dump', 'Command failed: PGPASSWORD="***" pg_dump'],
   ['MYSQL_PWD="tu\\"lip" mysqldump --password="tulip"', 'MYSQL_PWD="***" mysqldump --password="***"'],
   ['{"db":{"dsn":"password="},"password":"tulip"}', '{"db":{"dsn":"password="},"password":"***"}'],
+  ['Server=db;Pwd=tulip;', 'Server=db;Pwd=***;'],
+  ['db?passwd=tulip', 'db?passwd=***'],
+  ['db?authToken=tulip', 'db?authToken=***'],
+  ['{"passphrase":"tulip"}', '{"passphrase":"***"}'],
   ['{"password": "tulip"}', '{"password": "***"}'],
   [
     "ERR unknown command 'auth', with args beginning with: 'tulip' ",
