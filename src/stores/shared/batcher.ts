@@ -1,10 +1,11 @@
 // Sending each operation as its own statement costs a round trip and a commit each time. `Batcher` lets concurrent
 // operations of one kind, such as acquires, share a statement.
 //
-// Each running statement occupies a slot. If a slot is free, queued operations are sent in a microtask. Otherwise they
-// collect until a statement finishes or becomes slow.
+// Each running statement occupies a slot. If a slot is free, `FlushScheduler` decides when queued operations are sent.
+// Otherwise they collect until a statement finishes or becomes slow.
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
+import { FlushScheduler } from '../../core/flush-scheduler.js'
 import type { CallOptions } from '../../protocol/contract.js'
 import { explicitSignalOf, extraConnectMs, statementTimeoutMs } from './call-options.js'
 
@@ -12,8 +13,6 @@ const BATCH_MAX = 500
 
 const SLOW_AFTER_MS = 50
 const SLOW_STATEMENTS_MAX = 4
-/** `RESOLVED.then(…)` queues a microtask. In Node, it takes less than half the time of `queueMicrotask`. */
-const RESOLVED = Promise.resolve()
 
 export interface BatcherOptions<Op, Answer> {
   /**
@@ -41,6 +40,8 @@ export interface BatcherOptions<Op, Answer> {
   readonly slowStatements?: number
   readonly batchMax?: number
   readonly clock?: Clock
+  /** Pass one scheduler to all batchers of a store, so that any running statement makes them collect operations. */
+  readonly flushScheduler?: FlushScheduler
 }
 
 interface PendingOperation<Op, Answer> {
@@ -60,15 +61,16 @@ interface RunningStatement {
 export class Batcher<Op, Answer> {
   readonly #options: BatcherOptions<Op, Answer>
   readonly #clock: Clock
+  readonly #flushScheduler: FlushScheduler
   #pending: PendingOperation<Op, Answer>[] = []
   readonly #runningStatements = new Set<RunningStatement>()
   #freeSlots: number
-  #isFlushScheduled = false
   #isSlowCheckScheduled = false
 
   constructor(options: BatcherOptions<Op, Answer>) {
     this.#options = options
     this.#clock = options.clock ?? systemClock
+    this.#flushScheduler = options.flushScheduler ?? new FlushScheduler(this.#clock)
     this.#freeSlots = options.statements ?? 1
   }
 
@@ -88,16 +90,11 @@ export class Batcher<Op, Answer> {
   }
 
   #scheduleFlush(): void {
-    if (this.#isFlushScheduled) return
-    if (this.#freeSlots <= 0) this.#scheduleSlowCheck()
-    else {
-      this.#isFlushScheduled = true
-      void RESOLVED.then(this.#flush)
-    }
+    if (this.#freeSlots > 0) this.#flushScheduler.scheduleFlush(this.#flush)
+    else this.#scheduleSlowCheck()
   }
 
   readonly #flush = (): void => {
-    this.#isFlushScheduled = false
     while (this.#pending.length > 0 && this.#freeSlots > 0) {
       const batch = this.#takeBatch()
       if (batch.length > 0) this.#sendInSlot(batch)
@@ -153,11 +150,13 @@ export class Batcher<Op, Answer> {
     const statement: RunningStatement = { sentMonoMs: this.#clock.monoMs(), holdsSlot: true }
     this.#runningStatements.add(statement)
     this.#freeSlots--
+    this.#flushScheduler.onCommandSent()
 
     this.#sendAndSettle(batch, statement.sentMonoMs, () => {
       this.#runningStatements.delete(statement)
       if (statement.holdsSlot) this.#freeSlots++
       if (this.#pending.length > 0) this.#scheduleFlush()
+      this.#flushScheduler.onCommandEnded()
     })
   }
 

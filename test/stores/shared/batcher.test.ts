@@ -2,6 +2,7 @@
 // together, which have to wait, and how each call settles.
 import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../src/core/errors.js'
+import { FlushScheduler } from '../../../src/core/flush-scheduler.js'
 import { Batcher, type BatcherOptions } from '../../../src/stores/shared/batcher.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 
@@ -225,4 +226,41 @@ it('if `send` throws synchronously, its calls reject, and later calls are still 
 
   await expect(batcher.run('a', {})).rejects.toThrow('no connection')
   expect(await batcher.run('b', {})).toBe('b')
+})
+
+describe('two batchers of one store', () => {
+  /** The turn of the event loop ends only when the test calls `endTurn`. */
+  function setUpStore() {
+    const endOfTurnCallbacks: (() => void)[] = []
+    const clock = Object.assign(new VirtualClock(), { soon: (fn: () => void) => void endOfTurnCallbacks.push(fn) })
+    const flushScheduler = new FlushScheduler(clock)
+    const endTurn = () => endOfTurnCallbacks.splice(0).map((fn) => fn())
+    return { acquires: setUp({ flushScheduler }), releases: setUp({ flushScheduler }), endTurn }
+  }
+
+  it('while one runs a statement, the other collects the calls of a whole turn', async () => {
+    const { acquires, releases, endTurn } = setUpStore()
+    acquires.startCall('a')
+    await flushPromises()
+    expect(acquires.sentBatches()).toEqual([['a']])
+
+    for (const op of ['b', 'c']) {
+      releases.startCall(op)
+      await flushPromises()
+    }
+    endTurn()
+
+    expect(releases.sentBatches()).toEqual([['b', 'c']])
+  })
+
+  it('if the turn never ends, as under fake timers, the end of the statement sends the collected calls', async () => {
+    const { acquires, releases } = setUpStore()
+    acquires.startCall('a')
+    await flushPromises()
+    releases.startCall('b')
+
+    await acquires.statements[0]?.succeed()
+
+    expect(releases.sentBatches()).toEqual([['b']])
+  })
 })

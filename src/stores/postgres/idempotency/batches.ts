@@ -37,6 +37,7 @@ export class RecordBatcher<Op, Outcome> {
       clock,
       keyOf,
       statements: driver.batchesInFlight,
+      flushScheduler: driver.flushScheduler,
       send: (ops, timeoutMs, spareMs) => this.#sendBatch(ops, timeoutMs, spareMs),
       // `#sendBatch` handles such errors itself.
       isPerKeyError: () => false,

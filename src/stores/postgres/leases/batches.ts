@@ -47,9 +47,15 @@ export function createLeaseBatcher<Op extends { readonly key: string; readonly c
     }
 
   const keyOf = ({ key }: Op) => key
-  const statements = database.driver.batchesInFlight
+  const { batchesInFlight: statements, flushScheduler } = database.driver
   // Operations with the same `keyOf` go into different batches. The function `acquire` accepts each key only once.
-  const batcherOptions = { keyOf: fn === 'acquire' ? keyOf : keyAndClaim, isPerKeyError, clock, statements }
+  const batcherOptions = {
+    keyOf: fn === 'acquire' ? keyOf : keyAndClaim,
+    isPerKeyError,
+    clock,
+    statements,
+    flushScheduler,
+  }
   const batcher = new Batcher<Op, LeaseReply>({ ...batcherOptions, send: createSender(LOCK_WAIT_MS) })
   const singleKeyBatcher = new Batcher<Op, LeaseReply>({
     ...batcherOptions,
