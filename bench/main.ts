@@ -17,7 +17,7 @@ import { HEADLINE_BENCHES } from './publish/headlines.js'
 
 const EXIT_USAGE = 64
 /** With the default rounds and duration, a benchmark that runs for longer than this is considered hung. */
-const TIMEOUT_MS = 400_000
+const TIMEOUT_MS = 600_000
 
 async function runOne(bench: string, options: Options): Promise<void> {
   const benchmark = await load(bench)

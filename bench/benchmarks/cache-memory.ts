@@ -2,8 +2,7 @@
 // whereas the other libraries run without a second cache level.
 import type { CacheLibrary } from '../cache-races/library.js'
 import { ONE, type Rates } from '../harness/benchmark.js'
-import { compareHits, type HitOptions } from '../measure/cache.js'
-import { localRedis } from '../measure/redis.js'
+import { type CallOf, memoryHits } from '../measure/cache.js'
 import { lruCache } from '../peers/caches.js'
 import { areInstalled } from '../peers/load.js'
 
@@ -17,18 +16,10 @@ const baseline: CacheLibrary = {
   },
 }
 
-const callOf: HitOptions['callOf'] = (cache, keys) => (_, n) => cache.get(keys[n % keys.length] as string)
+const callOf: CallOf = (cache, keys) => (_, n) => cache.get(keys[n % keys.length] as string)
 
 export default {
   title: 'Cache hits in process memory',
   seconds: 0.24,
-  comparisons: [
-    compareHits({
-      level: 'memory',
-      baseline,
-      connect: localRedis,
-      columns: [{ ...ONE, callsPerReading: 200 }],
-      callOf,
-    }),
-  ],
+  comparisons: [memoryHits(baseline, [{ ...ONE, callsPerReading: 200 }], callOf)],
 } satisfies Rates

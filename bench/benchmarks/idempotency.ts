@@ -4,16 +4,16 @@ import { randomUUID } from 'node:crypto'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { once, type Records } from 'holdfast/idempotency'
 import { mysqlRecords } from 'holdfast/mysql'
-import { postgresRecords } from 'holdfast/postgres'
-import { redisRecords } from 'holdfast/redis'
 import { sqliteRecords } from 'holdfast/sqlite'
 import type { ResultSetHeader } from 'mysql2/promise'
 import { type Call, type Comparison, type Defer, MANY, ONE, type Rates } from '../harness/benchmark.js'
 import { openPlainSqlite, SQLITE_SLICE_MS } from '../measure/drivers.js'
+import { handWritten, type PlainRedis } from '../measure/hand-written.js'
 import { mysqlPool } from '../measure/mysql.js'
 import { postgresPool } from '../measure/postgres.js'
 import { type Connect, localRedis } from '../measure/redis.js'
 import { scratchFile } from '../measure/scratch.js'
+import { setUpPostgres, setUpRedis } from '../measure/setups.js'
 
 const FINGERPRINT = 'h1-5c3bbda0a6e0e2b0a8dc2f09ac1ed1a5f3a9a1d6b3d8d5ee1b3b0e9fb2f2ee0d'
 const RESULT = { id: 'payment-1', amount: 100, status: 'paid' }
@@ -23,12 +23,11 @@ const DAY_MS = 86_400_000
 const newKey = () => `tenant-7:POST /payments:${randomUUID()}`
 const work = () => RESULT
 
-async function redisBaseline(connect: Connect, defer: Defer): Promise<Call> {
-  const redis = await connect(defer)
+function redisBaseline(redis: PlainRedis): Call {
   return async () => {
     const key = newKey()
-    if ((await redis.set(key, FINGERPRINT, 'PX', DAY_MS, 'NX')) !== 'OK') throw new Error('not set')
-    await redis.set(key, FINGERPRINT + RESULT_JSON, 'PX', DAY_MS, 'XX')
+    if ((await redis.create(key, FINGERPRINT, DAY_MS)) !== 'OK') throw new Error('not set')
+    await redis.replace(key, FINGERPRINT + RESULT_JSON, DAY_MS)
   }
 }
 
@@ -91,12 +90,19 @@ const createComparison = (store: string, openBaseline: Open<Call>, openRecords: 
   ],
 })
 
-export const onceInRedis = (connect: Connect): Comparison =>
-  createComparison(
-    'Redis',
-    (defer) => redisBaseline(connect, defer),
-    async (defer) => redisRecords(await connect(defer)),
+export function onceInRedis(connect: Connect): Comparison {
+  const { baseline, alternatives } = handWritten(
+    'Redis, two writes',
+    async (open, defer) => redisBaseline(await open(connect, defer)),
+    'Redis, once()',
   )
+  const comparison = createComparison(
+    'Redis',
+    baseline.open,
+    async (defer) => (await setUpRedis(connect, defer)).records,
+  )
+  return { ...comparison, subjects: [...comparison.subjects, ...alternatives] }
+}
 
 const openSqlite = (defer: Defer) =>
   sqliteRecords({ path: scratchFile(defer), Database: DatabaseSync, synchronous: 'normal' })
@@ -106,7 +112,7 @@ export default {
   seconds: 0.48,
   comparisons: [
     onceInRedis(localRedis),
-    createComparison('Postgres', postgresBaseline, async (defer) => postgresRecords(await postgresPool(defer))),
+    createComparison('Postgres', postgresBaseline, async (defer) => (await setUpPostgres(defer)).records),
     createComparison('MariaDB', mysqlBaseline, async (defer) => mysqlRecords(await mysqlPool(defer))),
     { ...createComparison('SQLite', sqliteBaseline, openSqlite), columns: [ONE], sliceMs: SQLITE_SLICE_MS },
   ],

@@ -4,7 +4,7 @@ import { distantRedis, roundTripNote } from '../measure/distant-redis.js'
 import { localRedis } from '../measure/redis.js'
 import { clusterLocks, redisCluster } from '../measure/redis-cluster.js'
 import { redisLocks } from '../measure/redis-locks.js'
-import { behindWebServer, cacheHits, turnsNote, withPipelinedBaseline } from '../measure/served.js'
+import { behindWebServer, cacheHits, turnsNote } from '../measure/served.js'
 import { onceInRedis } from './idempotency.js'
 
 const SLICE_MS = 250
@@ -13,10 +13,10 @@ export default {
   title: 'Requests to a web server, with a distant Redis, a Cluster, or `once`',
   seconds: (2 * SLICE_MS) / 1_000,
   comparisons: behindWebServer(SLICE_MS, {
-    'A lock in Redis, 1 ms away': withPipelinedBaseline(redisLocks, distantRedis),
-    'A cache hit in Redis, 1 ms away': withPipelinedBaseline(cacheHits, distantRedis),
-    '`once` in Redis': withPipelinedBaseline(onceInRedis, localRedis),
-    'A lock in a Redis Cluster': withPipelinedBaseline(clusterLocks, redisCluster),
+    'A lock in Redis, 1 ms away': redisLocks(distantRedis),
+    'A cache hit in Redis, 1 ms away': cacheHits(distantRedis),
+    '`once` in Redis': onceInRedis(localRedis),
+    'A lock in a Redis Cluster': clusterLocks(redisCluster),
   }),
   note: async () => `${turnsNote(SLICE_MS)} ${await roundTripNote()}`,
 } satisfies Rates

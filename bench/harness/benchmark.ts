@@ -40,6 +40,8 @@ export interface RateSubject extends Subject {
   /** Leaves the subject out of columns with several calls in flight. */
   readonly oneAtATime?: boolean
   open(defer: Defer): Promise<Call> | Call
+  /** Opens it on an auto-pipelined client. Each column tries both clients, and then measures the faster one. */
+  openPipelined?(defer: Defer): Promise<Call> | Call
 }
 
 export interface RateColumn {
@@ -54,6 +56,9 @@ export interface RateColumn {
 export const ONE: RateColumn = { title: '1 in flight', inFlight: 1 }
 export const MANY: RateColumn = { title: '64 in flight', inFlight: 64 }
 export const REQUESTS: RateColumn = { title: '64 connections', inFlight: 64, isServed: true }
+
+/** The title of the column that is added behind a web server. */
+export const P99 = 'p99, ms'
 
 /** The result of one subject's time slice. */
 export interface Slice {

@@ -14,6 +14,8 @@ export interface Figure extends Spread {
   /** For an alternative to Holdfast: Holdfast's row, and the direction in which the two are compared. */
   readonly against?: string
   readonly better?: Better
+  /** Whether a library was faster with auto-pipelining, and so was measured with it. */
+  readonly isPipelined?: true
 }
 
 export interface Measured {

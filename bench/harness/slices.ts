@@ -2,14 +2,26 @@
 // time slices, so that a change in speed affects them equally. Each rate is divided by the baseline's rate in the same
 // turn, and the reported figure is the median of those ratios.
 import { setImmediate } from 'node:timers/promises'
-import type { Call, Comparison, Defer, Pace, RateColumn, RateSubject, Rates, Slice } from './benchmark.js'
+import {
+  type Call,
+  type Comparison,
+  type Defer,
+  P99,
+  type Pace,
+  type RateColumn,
+  type RateSubject,
+  type Rates,
+  type Slice,
+} from './benchmark.js'
 import { withCleanups } from './cleanups.js'
 import { orderOf } from './order.js'
 import { comparisonFields, type Figure, type Measured } from './result.js'
-import { spreadOfRounds } from './statistics.js'
+import { spread, spreadOfRounds } from './statistics.js'
 import { serveSlice } from './web-server.js'
 
 const SLICE_MS = 40
+/** How many uncounted turns decide between a subject's plain and auto-pipelined client. */
+const TRYOUT_TURNS = 6
 
 /** An open subject. */
 interface Runner {
@@ -17,6 +29,8 @@ interface Runner {
   readonly call: Call
   /** The number of calls that each worker has made. */
   readonly callCounts: number[]
+  /** The same subject on an auto-pipelined client. */
+  readonly pipelined?: Runner | undefined
 }
 
 /** The slice of each subject in one turn. */
@@ -53,18 +67,22 @@ class ComparisonRun {
 
     // Warm up with a full round, because shared code such as a database client is only JIT-compiled for all subjects
     // once they take turns.
-    for (const column of this.#comparison.columns) await this.#runRound(column)
+    const columns = []
+    for (const column of this.#comparison.columns) {
+      const runners = this.#runners.filter(({ subject }) => runsIn(column, subject))
+      await this.#runRound(column, runners)
+      columns.push({ column, runners: await this.#chooseClients(column, runners), turns: [] as Turn[][] })
+    }
 
     // The columns alternate, so that the rounds of each are spread over the whole run.
-    const columns = this.#comparison.columns.map((column) => ({ column, turns: [] as Turn[][] }))
     for (let round = 1; round <= rounds; round++) {
       onProgress?.(`round ${round} of ${rounds}`)
-      for (const { column, turns } of columns) turns.push(await this.#runRound(column))
+      for (const { column, runners, turns } of columns) turns.push(await this.#runRound(column, runners))
     }
     return {
       rounds,
-      figures: columns.flatMap(({ column, turns }) => [
-        ...this.#rateFigures(column, turns),
+      figures: columns.flatMap(({ column, runners, turns }) => [
+        ...this.#rateFigures(column, runners, turns),
         ...this.#addedMsFigures(column, turns),
       ]),
       notes: failedPeers.length === 0 ? [] : [`Left out, since calls fail here: ${failedPeers.join(', ')}.`],
@@ -73,14 +91,20 @@ class ComparisonRun {
 
   /** Opens the subjects and tries each for one slice. Returns the names of the peers that failed. */
   async #openSubjects(defer: Defer): Promise<string[]> {
-    const { baseline, subjects, columns } = this.#comparison
+    const { baseline, subjects } = this.#comparison
     const { withPeers, onProgress } = this.#pace
     const failedPeers: string[] = []
     for (const subject of [baseline, ...subjects].filter(({ isPeer }) => withPeers || !isPeer)) {
       try {
-        const runner = { subject, call: await subject.open(defer), callCounts: [] }
-        for (const column of columns) if (runsIn(column, subject)) await this.#runSlice(runner, column, SLICE_MS)
-        this.#runners.push(runner)
+        const runner = await this.#tryCall(subject, await subject.open(defer))
+        const pipelinedCall = await subject.openPipelined?.(defer)
+        const pipelined =
+          pipelinedCall &&
+          (await this.#tryCall(subject, pipelinedCall).catch((error) => {
+            onProgress?.(`${subject.name} fails with auto-pipelining: ${String(error)}`)
+            return undefined
+          }))
+        this.#runners.push({ ...runner, pipelined })
       } catch (error) {
         if (!subject.isPeer) throw error
         onProgress?.(`${subject.name} is left out: ${String(error)}`)
@@ -90,22 +114,50 @@ class ComparisonRun {
     return failedPeers
   }
 
-  async #runRound(column: RateColumn): Promise<Turn[]> {
-    const runners = this.#runners.filter(({ subject }) => runsIn(column, subject))
+  async #tryCall(subject: RateSubject, call: Call): Promise<Runner> {
+    const runner = { subject, call, callCounts: [] }
+    for (const column of this.#comparison.columns)
+      if (runsIn(column, subject)) await this.#runSlice(runner, column, SLICE_MS)
+    return runner
+  }
+
+  /** Replaces each runner with its auto-pipelined one, if that is faster in this column. */
+  async #chooseClients(column: RateColumn, runners: readonly Runner[]): Promise<Runner[]> {
+    const chosen: Runner[] = []
+    for (const runner of runners) {
+      const { pipelined } = runner
+      chosen.push(pipelined !== undefined && (await this.#isFaster(column, pipelined, runner)) ? pipelined : runner)
+    }
+    return chosen
+  }
+
+  async #isFaster(column: RateColumn, challenger: Runner, other: Runner): Promise<boolean> {
+    await this.#runSlice(challenger, column) // Only the other has run in the warm-up round.
+    const ratios: number[] = []
+    while (ratios.length < TRYOUT_TURNS) {
+      const rates = new Map<Runner, number>()
+      for (const runner of orderOf([challenger, other], ratios.length))
+        rates.set(runner, (await this.#runSlice(runner, column)).rate)
+      ratios.push(Number(rates.get(challenger)) / Number(rates.get(other)))
+    }
+    return spread(ratios).median > 1
+  }
+
+  async #runRound(column: RateColumn, runners: readonly Runner[]): Promise<Turn[]> {
     const endAtMs = this.#nowMs() + 1_000 * this.#pace.seconds * runners.length
     const turns: Turn[] = []
     // The order reverses on each turn, so stop after an even number to use both orders equally often.
     while (this.#nowMs() < endAtMs || turns.length % 2 === 1) {
       const slices = new Map<RateSubject, Slice>()
       for (const runner of orderOf(runners, turns.length)) {
-        slices.set(runner.subject, await this.#runSlice(runner, column, this.#comparison.sliceMs ?? SLICE_MS))
+        slices.set(runner.subject, await this.#runSlice(runner, column))
       }
       turns.push(slices)
     }
     return turns
   }
 
-  async #runSlice(runner: Runner, column: RateColumn, lengthMs: number): Promise<Slice> {
+  async #runSlice(runner: Runner, column: RateColumn, lengthMs = this.#comparison.sliceMs ?? SLICE_MS): Promise<Slice> {
     if (!column.isServed) return { rate: await this.#runLoops(runner, column, lengthMs) }
     const handle = (worker: number) => {
       const n = runner.callCounts[worker] ?? 0
@@ -148,32 +200,33 @@ class ComparisonRun {
   }
 
   /** Returns the baseline's rate, the other subjects' ratios to it, and any p99 latencies. */
-  #rateFigures(column: RateColumn, rounds: readonly Turn[][]): Figure[] {
+  #rateFigures(column: RateColumn, runners: readonly Runner[], rounds: readonly Turn[][]): Figure[] {
     const { baseline } = this.#comparison
-    const subjects = this.#runners.map(({ subject }) => subject).filter((subject) => runsIn(column, subject))
 
-    const rates = subjects.map((subject): Figure => {
+    const rates = runners.map((runner): Figure => {
+      const { subject } = runner
       const isBaseline = subject === baseline
       const valueInTurn = (turn: Turn) =>
         Number(turn.get(subject)?.rate) / (isBaseline ? 1 : Number(turn.get(baseline)?.rate))
-      const spread = spreadOfRounds(rounds.map((turns) => turns.map(valueInTurn)))
+      const range = spreadOfRounds(rounds.map((turns) => turns.map(valueInTurn)))
       return {
         row: subject.name,
         column: column.title,
         unit: isBaseline ? '/s' : '×',
-        ...spread,
+        ...range,
         ...comparisonFields(subject.against, 'higher'),
+        ...(this.#runners.some(({ pipelined }) => pipelined === runner) && { isPipelined: true }),
       }
     })
     if (!column.isServed) return rates
 
-    const latencies = subjects.map((subject): Figure => {
-      const spread = spreadOfRounds(rounds.map((turns) => turns.map((turn) => Number(turn.get(subject)?.p99Ms))))
+    const latencies = runners.map(({ subject }): Figure => {
+      const range = spreadOfRounds(rounds.map((turns) => turns.map((turn) => Number(turn.get(subject)?.p99Ms))))
       return {
         row: subject.name,
-        column: 'p99, ms',
+        column: P99,
         unit: '',
-        ...spread,
+        ...range,
         ...comparisonFields(subject.against, 'lower'),
       }
     })

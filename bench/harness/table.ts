@@ -4,6 +4,9 @@ import { formatSpread } from './numbers.js'
 import type { Figure, Measured } from './result.js'
 import { isWinner } from './winner.js'
 
+/** Follows the figure of a library that ran on an auto-pipelined client. */
+export const PIPELINED_MARK = '†'
+
 export function table(measured: Measured): string {
   const { figures, notes, rounds } = measured
   const titles = [...new Set(figures.map((figure) => figure.table))]
@@ -34,7 +37,8 @@ export function markdownTable(headings: readonly string[], lines: readonly (read
 export function formatCell(figure: Figure, measured: Measured, unit: string = figure.unit): string {
   const { median, min, max } = formatSpread(figure)
   const text = `${median}${unit}${unit !== '/s' && min !== max ? ` (${min}–${max})` : ''}`
-  return isWinner(figure, measured) ? `**${text} ${unit === '×' ? 'faster' : 'better'}**` : text
+  const marked = isWinner(figure, measured) ? `**${text} ${unit === '×' ? 'faster' : 'better'}**` : text
+  return figure.isPipelined ? `${marked} ${PIPELINED_MARK}` : marked
 }
 
 /** Explains the ranges in brackets. */

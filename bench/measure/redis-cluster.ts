@@ -1,12 +1,12 @@
 // Runs the lock comparison on a Redis Cluster. The keys are spread over its three nodes, unless the prefix has a hash
 // tag.
 import { once } from 'node:events'
-import { redisStore } from 'holdfast/redis'
+import { redisConnection, redisStore } from 'holdfast/redis'
 import { Cluster, type Redis } from 'ioredis5'
 import { RedisCluster } from '../../test/servers/redis.js'
 import { type Comparison, HOLDFAST } from '../harness/benchmark.js'
-import { holdSubject } from './locks.js'
-import type { Connect } from './redis.js'
+import { holdSubject, leasesOn } from './locks.js'
+import { type Connect, clientFactory } from './redis.js'
 import { redisLocks } from './redis-locks.js'
 
 let cluster: Promise<RedisCluster> | undefined
@@ -22,9 +22,10 @@ export const redisCluster: Connect = async (defer, options) => {
 }
 
 export function clusterLocks(connect: Connect): Comparison {
-  const tagged = holdSubject(
-    async (defer) => redisStore(await connect(defer), { prefix: '{holdfast}:' }),
-    `${HOLDFAST}, hash tag`,
-  )
-  return redisLocks(connect, [tagged])
+  const openTagged = leasesOn(async (defer) => {
+    const connection = redisConnection(await clientFactory(connect, defer))
+    defer(() => connection.close())
+    return redisStore(connection, { prefix: '{holdfast}:' })
+  })
+  return redisLocks(connect, [holdSubject(openTagged, `${HOLDFAST}, hash tag`)])
 }

@@ -26,6 +26,17 @@ export function redisAt(port: number, defer: Defer, options: ClientOptions = {})
 
 export const localRedis: Connect = async (defer, options) => redisAt(await redisPort(), defer, options)
 
+export const autoPipelined =
+  (connect: Connect): Connect =>
+  (defer) =>
+    connect(defer, { enableAutoPipelining: true })
+
+/** Returns a function that creates clients like those of `connect`, which is what Holdfast's setup takes. */
+export async function clientFactory(connect: Connect, defer: Defer): Promise<() => Redis> {
+  const client = await connect(defer)
+  return () => client.duplicate()
+}
+
 export const emptyRedis: Connect = async (defer) => {
   const client = await localRedis(defer)
   await client.flushall()

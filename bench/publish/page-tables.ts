@@ -1,6 +1,6 @@
 // Formats the tables of the benchmarks page. They are the terminal's tables, relabelled for readers who do not know the
 // benchmarks.
-import { MANY, ONE, REQUESTS } from '../harness/benchmark.js'
+import { MANY, ONE, P99, REQUESTS } from '../harness/benchmark.js'
 import type { Figure, Measured } from '../harness/result.js'
 import { table } from '../harness/table.js'
 
@@ -9,7 +9,7 @@ const HEADERS: Readonly<Record<string, string>> = {
   [ONE.title]: '1 caller',
   [MANY.title]: `${MANY.inFlight} callers`,
   [REQUESTS.title]: 'Throughput',
-  'p99, ms': 'p99 latency, ms',
+  [P99]: 'p99 latency, ms',
   'commands each': 'Commands per acquisition',
   'server CPU each, µs': 'Server CPU per acquisition, µs',
   lost: 'Leases lost',
@@ -46,7 +46,7 @@ export function pageTables(measured: Measured): string[] {
   const text = table({ ...measured, figures: measured.figures.map(relabel) })
   // A terminal needs a word to mark a winner. On a page, bold is enough, and "0.99× faster" reads as a contradiction.
   return text
-    .replaceAll(/ (faster|better)\*\*/g, (mark) => '**'.padEnd(mark.length))
+    .replaceAll(/ (?:faster|better)(\*\*(?: †)?)/g, (match, end) => end.padEnd(match.length))
     .replaceAll(METHOD_NOTE, '')
     .split('\n\n')
     .filter(Boolean)

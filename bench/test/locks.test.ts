@@ -1,5 +1,5 @@
-// The README says that its lock rows measure the call that the guides show. These tests watch what those rows call.
-import { createLeases, type LeaseClient } from 'holdfast'
+// The README says that its lock rows measure the setup and the call that the guides show. These tests watch them.
+import { postgresHoldfast, redisHoldfast } from 'holdfast/setup'
 import { expect, it, vi } from 'vitest'
 import postgres from '../benchmarks/postgres.js'
 import redis from '../benchmarks/redis.js'
@@ -8,22 +8,27 @@ import { HOLDFAST, type Rates } from '../harness/benchmark.js'
 import { withCleanups } from '../harness/cleanups.js'
 import { HEADLINES } from '../publish/headlines.js'
 
-vi.mock('holdfast', async (importOriginal) => {
-  const original = await importOriginal<typeof import('holdfast')>()
-  return { ...original, createLeases: vi.fn(original.createLeases) }
+vi.mock('holdfast/setup', async (importOriginal) => {
+  const original = await importOriginal<typeof import('holdfast/setup')>()
+  return {
+    ...original,
+    postgresHoldfast: vi.fn(original.postgresHoldfast),
+    redisHoldfast: vi.fn(original.redisHoldfast),
+  }
 })
 
 const BENCHMARKS: Record<string, Rates> = { postgres, redis, server }
 
 it.each(HEADLINES.filter(({ title }) => title.startsWith('A lock')))(
   '$title with $callers in flight calls hold with maxHoldMs, and the work reads signal',
-  async ({ bench, table }) => {
+  async ({ title: headline, bench, table }) => {
     const comparison = BENCHMARKS[bench]?.comparisons.find(({ title }) => title === table)
     const subject = comparison?.subjects.find(({ name }) => name === HOLDFAST)
 
     const calls = await withCleanups(async (defer) => {
       const call = await subject?.open(defer)
-      const hold = vi.spyOn(vi.mocked(createLeases).mock.results.at(-1)?.value as LeaseClient, 'hold')
+      const setUp = headline.endsWith('Postgres') ? vi.mocked(postgresHoldfast) : vi.mocked(redisHoldfast)
+      const hold = vi.spyOn(setUp.mock.results.at(-1)?.value.leases, 'hold')
       await call?.(0, 0)
       return hold.mock.calls as unknown[][]
     })

@@ -125,6 +125,20 @@ describe('runSlices', () => {
     })
   })
 
+  it('measures a library on the faster of its two clients, and marks it if that is the auto-pipelined one', async () => {
+    const machine = new VirtualMachine()
+    const createPeer = (name: string, pipelinedCostMs: number) =>
+      machine.createSubject(name, 2, { ...PEER, openPipelined: machine.createSubject(name, pipelinedCostMs).open })
+
+    const { figures } = await machine.run([createPeer('gains', 1), createPeer('loses', 4), createPeer('fails', FAILS)])
+
+    expect(figures.slice(1).map(({ row, median, isPipelined }) => [row, median, isPipelined])).toEqual([
+      ['gains', 1, true],
+      ['loses', 0.5, undefined],
+      ['fails', 0.5, undefined],
+    ])
+  })
+
   it('rejects if a call of Holdfast fails, and still closes all subjects', async () => {
     const machine = new VirtualMachine()
 
