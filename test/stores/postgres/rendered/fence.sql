@@ -1,6 +1,8 @@
 do 'begin
   perform set_config(''client_min_messages'', ''warning'', true), pg_advisory_xact_lock(hashtextextended(''holdfast_fence'', 0));
-  if to_regnamespace(''"public"'') is null then create schema "public"; end if;
+  if to_regnamespace(''"public"'') is null then
+    begin create schema "public"; exception when duplicate_schema or unique_violation then null; end;
+  end if;
 end';
 create table if not exists "public"."holdfast_fence" (
   resource text collate "C" primary key,
