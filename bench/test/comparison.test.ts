@@ -21,7 +21,7 @@ describe('rendering results', () => {
   })
   const withTwoHolders = (...timesMs: number[]) =>
     timesMs.map((twoHoldersMs) => ({ result: 'no' as const, did: '', twoHoldersMs }))
-  const footprint = { locks: 1_000, commandsPerLock: 4, keysLeft: 0, bytesLeft: 0, packageBytes: 20_000 }
+  const footprint = { locks: 1_000, commandsPerLock: 4, keysLeft: 0, bytesLeft: 0, packageBytes: 20_000, bundleBytes: 9_000 }
 
   const locks: LockResults = {
     environment: 'Measured somewhere.',
@@ -52,7 +52,7 @@ describe('rendering results', () => {
     ],
   })
 
-  const emptyPage = ['grades', 'two-holders', 'races'].map((name) => `<!--comparison:${name}-->\n<!--/comparison-->\n`)
+  const emptyPage = ['grades', 'two-holders', 'footprints', 'races'].map((name) => `<!--comparison:${name}-->\n<!--/comparison-->\n`)
   const renderPage = (races = createRaces('late')) => fillPage(emptyPage.join(''), locks, races)
   const summarize = (page: string) => comparison(page)?.replaceAll(/\[|\]\(.*?\)/g, '')
 
@@ -70,6 +70,10 @@ describe('rendering results', () => {
 
   it('the time with two holders is a range over the runs, and is not rounded to zero', () => {
     expect(renderPage()).toContain('| Holdfast 1.0 | 0.003 s to 4.6 s | 0.9 s |')
+  })
+
+  it('the table of footprints has the sizes of the package and of the bundle', () => {
+    expect(renderPage()).toContain('| a 1.0 | 4 | none | 20 kB | 9 kB |')
   })
 
   it('the table of caches marks a result that varies', () => {
@@ -144,11 +148,15 @@ describe('the stored results', async () => {
     expect(readGrades('restart', () => true)).toEqual(new Set(['no']))
   })
 
+  it('every other library fails the late write, as the page and the README imply', () => {
+    expect(readGrades('late-write', (name) => name !== 'holdfast')).toEqual(new Set(['no']))
+  })
+
   it('every other library is lighter than Holdfast, as the page says', () => {
     const [own, ...others] = locks.libraries.map(({ footprint }) => footprint)
 
     expect(own?.keysLeft).toBeGreaterThanOrEqual(own?.locks ?? Number.NaN)
-    for (const figure of ['commandsPerLock', 'keysLeft', 'packageBytes'] as const) {
+    for (const figure of ['commandsPerLock', 'keysLeft', 'packageBytes', 'bundleBytes'] as const) {
       expect(own?.[figure], figure).toBeGreaterThan(Math.max(...others.map((other) => other[figure])))
     }
   })

@@ -1,18 +1,13 @@
-// Measures what a library costs when nothing fails: the commands that Redis runs, the keys that stay behind, and the
-// size of its package.
-import { execFileSync } from 'node:child_process'
-import { readdirSync, statSync } from 'node:fs'
-import { join, sep } from 'node:path'
-import { fileURLToPath } from 'node:url'
+// Measures what a library costs when nothing fails: the commands that Redis runs, and the keys that stay behind.
 import type { Redis } from 'ioredis5'
-import type { Footprint } from './results.js'
+import type { Footprint, Size } from './results.js'
 import { type Subject, Testbed } from './world.js'
 
 const LOCKS = 1_000
 const TTL_MS = 30_000
 
 /** Acquires and releases many locks on the library's defaults, each with its own key. */
-export async function measureRedisUse(library: Subject, locks = LOCKS): Promise<Omit<Footprint, 'packageBytes'>> {
+export async function measureRedisUse(library: Subject, locks = LOCKS): Promise<Omit<Footprint, keyof Size>> {
   const testbed = await Testbed.start(1)
   try {
     const admin = testbed.createAdminClient()
@@ -45,26 +40,4 @@ const sum = (numbers: readonly number[]) => numbers.reduce((total, number) => to
 async function countCommands(admin: Redis): Promise<number> {
   const counts = (await admin.info('commandstats')).matchAll(/^cmdstat_(?!config).*?:calls=(\d+)/gm)
   return sum([...counts].map(([, calls]) => Number(calls)))
-}
-
-/** The size of the files that npm would install for this checkout. */
-export function measureOwnPackage(): number {
-  const output = execFileSync('npm', ['pack', '--dry-run', '--json', '--ignore-scripts'], {
-    cwd: fileURLToPath(new URL('../..', import.meta.url)),
-    encoding: 'utf8',
-    maxBuffer: 2 ** 26,
-  })
-  const [, bytes] = /"unpackedSize": (\d+)/.exec(output) ?? []
-  if (bytes === undefined) throw new Error('`npm pack` did not report the size of the package')
-  return Number(bytes)
-}
-
-/** The size of the files that npm has installed for another library. */
-export function measurePeerPackage(name: string): number {
-  const folder = fileURLToPath(new URL(`../peers/node_modules/${name}`, import.meta.url))
-  const ownPaths = readdirSync(folder, { recursive: true, encoding: 'utf8' }).filter(
-    (path) => !path.split(sep).includes('node_modules'),
-  )
-  const stats = ownPaths.map((path) => statSync(join(folder, path)))
-  return sum(stats.filter((stat) => stat.isFile()).map(({ size }) => size))
 }

@@ -4,8 +4,15 @@ import type { Verdict } from './fault.js'
 export const SETTINGS = ['defaults', 'tuned'] as const
 export type Settings = (typeof SETTINGS)[number]
 
+export interface Size {
+  /** The size of the unpacked package, without its dependencies. */
+  readonly packageBytes: number
+  /** What a Redis lock adds to a minified bundle, with all dependencies but ioredis. */
+  readonly bundleBytes: number
+}
+
 /** What a library costs when nothing fails. */
-export interface Footprint {
+export interface Footprint extends Size {
   /** How many locks were acquired and released, each with its own key. */
   readonly locks: number
   /** The commands that Redis ran for each lock, including those inside scripts. */
@@ -15,8 +22,6 @@ export interface Footprint {
   readonly bytesLeft: number
   /** The median time until those keys expire. It is missing if there are none, or they never expire. */
   readonly keysExpireInMs?: number
-  /** The size of the unpacked package, without its dependencies. */
-  readonly packageBytes: number
 }
 
 export interface TestedLibrary {

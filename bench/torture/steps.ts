@@ -12,6 +12,11 @@ async function rivalGetsLock(rival: LockClient): Promise<boolean> {
   return (await observe(rival.acquire(KEY, RIVAL_TTL_MS), RIVAL_WAIT_MS)).kind === 'value'
 }
 
+/** Blocks the event loop, as a long garbage collection does, but without using the CPU. */
+export function freezeProcess(durationMs: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, durationMs)
+}
+
 /**
  * Runs `grade` as the work under the lock, and resolves with its verdict without waiting for the release. Rejects if
  * the lock is not granted.
