@@ -21,7 +21,14 @@ describe('rendering results', () => {
   })
   const withTwoHolders = (...timesMs: number[]) =>
     timesMs.map((twoHoldersMs) => ({ result: 'no' as const, did: '', twoHoldersMs }))
-  const footprint = { locks: 1_000, commandsPerLock: 4, keysLeft: 0, bytesLeft: 0, packageBytes: 20_000, bundleBytes: 9_000 }
+  const footprint = {
+    locks: 1_000,
+    commandsPerLock: 4,
+    keysLeft: 0,
+    bytesLeft: 0,
+    packageBytes: 20_000,
+    bundleBytes: 9_000,
+  }
 
   const locks: LockResults = {
     environment: 'Measured somewhere.',
@@ -52,7 +59,9 @@ describe('rendering results', () => {
     ],
   })
 
-  const emptyPage = ['grades', 'two-holders', 'footprints', 'races'].map((name) => `<!--comparison:${name}-->\n<!--/comparison-->\n`)
+  const emptyPage = ['grades', 'two-holders', 'footprints', 'races'].map(
+    (name) => `<!--comparison:${name}-->\n<!--/comparison-->\n`,
+  )
   const renderPage = (races = createRaces('late')) => fillPage(emptyPage.join(''), locks, races)
   const summarize = (page: string) => comparison(page)?.replaceAll(/\[|\]\(.*?\)/g, '')
 

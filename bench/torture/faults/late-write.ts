@@ -33,7 +33,8 @@ export const lateWrite: Fault = {
     const data = testbed.createAdminClient(testbed.servers[1])
     const holder = await testbed.connect(library, { ports: [testbed.server.port], data })
     const rival = await testbed.connect(library, { ports: [testbed.server.port], data })
-    const write = (status: LockStatus, value: string) => status.fencedSet?.(DATA_KEY, value) ?? data.set(DATA_KEY, value)
+    const write = (status: LockStatus, value: string) =>
+      status.fencedSet?.(DATA_KEY, value) ?? data.set(DATA_KEY, value)
 
     return gradeDuringWork(holder, TTL_MS, async (status) => {
       freezeProcess(FROZEN_TTLS * TTL_MS)
@@ -42,7 +43,9 @@ export const lateWrite: Fault = {
 
       if (outcome.kind === 'open') return fail('the late write was still pending')
       if ((await data.get(DATA_KEY)) !== 'new') return fail("the late write replaced the next holder's value")
-      return pass(`the late write ${outcome.kind === 'error' ? `failed with ${errorName(outcome.error)}` : 'was ignored'}`)
+      return pass(
+        `the late write ${outcome.kind === 'error' ? `failed with ${errorName(outcome.error)}` : 'was ignored'}`,
+      )
     })
   },
 }
