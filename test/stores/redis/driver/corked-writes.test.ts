@@ -34,8 +34,8 @@ describe.each([
     const sockets = client.nodes('master').map(({ stream }) => stream)
     const systemCalls = sockets.flatMap((socket) => [vi.spyOn(socket, '_write'), vi.spyOn(socket, '_writev')])
 
-    // The first acquire is sent alone, and the other eight together.
-    const acquiring = Promise.all(uniqueKeys(9).map((key) => acquireOrThrow(store, key, 'a')))
+    // The first acquire is sent alone, and the other twelve together.
+    const acquiring = Promise.all(uniqueKeys(13).map((key) => acquireOrThrow(store, key, 'a')))
 
     expect(systemCalls.flatMap(({ mock }) => mock.calls).length).toBeOneOf([2, 3, 4])
     expect(sockets.map(({ writableCorked }) => writableCorked)).toEqual([0, 0, 0])

@@ -62,28 +62,28 @@ it('in a Cluster, only keys of the same slot share a batch', async () => {
   expect(await runAndGetBatches('a{x}1', 'a{y}', 'a{x}2')).toEqual(['a{x}1 a{x}2', 'a{y}'])
 })
 
-it('on an idle connection, the first urgent operation is sent alone, and the rest in batches of 8', async () => {
+it('on an idle connection, the first urgent operation is sent alone, and the rest in batches of 12', async () => {
   const { server, runAndGetBatchSizes } = setUp({ urgent: true })
   server.idle = true
 
-  expect(await runAndGetBatchSizes(20)).toEqual([1, 8, 8, 3])
+  expect(await runAndGetBatchSizes(30)).toEqual([1, 12, 12, 5])
 })
 
-it('the eighth urgent operation sends its batch without waiting for the end of the turn', () => {
+it('the twelfth urgent operation sends its batch without waiting for the end of the turn', () => {
   const { server, runOperation } = setUp({ urgent: true })
   const run = vi.spyOn(server, 'run')
 
-  for (let i = 0; i < 7; i++) void runOperation(`a${i}`)
+  for (let i = 0; i < 11; i++) void runOperation(`a${i}`)
   expect(run).toHaveBeenCalledTimes(0)
 
-  void runOperation('a7')
+  void runOperation('a11')
   expect(run).toHaveBeenCalledTimes(1)
 })
 
 it('once 64 operations are in flight, urgent ones wait for the end of the turn, and go in batches of 64', async () => {
   const { runAndGetBatchSizes } = setUp({ urgent: true })
 
-  expect(await runAndGetBatchSizes(130)).toEqual([8, 8, 8, 8, 8, 8, 8, 8, 64, 2])
+  expect(await runAndGetBatchSizes(138)).toEqual([12, 12, 12, 12, 12, 12, 64, 2])
 })
 
 it('with replicas, nothing is sent early, and batches grow from 16 to 64 above 64 operations', async () => {
