@@ -80,6 +80,15 @@ it('the twelfth urgent operation sends its batch without waiting for the end of 
   expect(run).toHaveBeenCalledTimes(1)
 })
 
+it("urgent operations with an extra argument, such as a quorum's, are not sent early", () => {
+  const { server, runOperation } = setUp({ urgent: true })
+  const run = vi.spyOn(server, 'run')
+
+  for (let i = 0; i < 20; i++) void runOperation(`a${i}`, '42')
+
+  expect(run).toHaveBeenCalledTimes(0)
+})
+
 it('once 64 operations are in flight, urgent ones wait for the end of the turn, and go in batches of 64', async () => {
   const { runAndGetBatchSizes } = setUp({ urgent: true })
 
