@@ -26,9 +26,11 @@ describe.each([
   }
 
   it.each(['a plain client', 'redisConnection'])('on %s, a flush takes one write for each node', async (kind) => {
-    const connection = kind === 'redisConnection' ? redisConnection(createClient) : undefined
-    const client = connection?.current ?? createClient()
-    const store = redisStore(connection ?? client)
+    let client!: Cluster6
+    const connect = () => (client = createClient())
+    const connection = kind === 'redisConnection' ? redisConnection(connect) : undefined
+    onTestFinished(() => connection?.close())
+    const store = redisStore(connection ?? connect())
     await acquireOrThrow(store, uniqueName(), 'a')
     await Promise.all(client.nodes('master').map((node) => node.ping()))
     const sockets = client.nodes('master').map(({ stream }) => stream)
