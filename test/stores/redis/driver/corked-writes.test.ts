@@ -39,7 +39,7 @@ describe.each([
     // The first acquire is sent alone, and the other twelve together.
     const acquiring = Promise.all(uniqueKeys(13).map((key) => acquireOrThrow(store, key, 'a')))
 
-    expect(systemCalls.flatMap(({ mock }) => mock.calls).length).toBeOneOf([2, 3, 4])
+    expect(systemCalls.reduce((count, { mock }) => count + mock.calls.length, 0)).toBeOneOf([2, 3, 4])
     expect(sockets.map(({ writableCorked }) => writableCorked)).toEqual([0, 0, 0])
     await acquiring
   })
