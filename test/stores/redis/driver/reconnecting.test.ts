@@ -155,8 +155,10 @@ describe.concurrent('with a plain client', { timeout: 4 * RECOVERY_TIMEOUT_MS },
       test.onTestFinished(() => store.close().then(close))
       const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
 
-      // The test only acquires, because acquires use only the connection for WAIT.
-      await expectRecovery([endpoint], () => leases.tryAcquire(uniqueName()))
+      // The plain client stays half-open, so the test avoids it. It never releases, and it asks for the kind of lease
+      // that stores a task's record, whose grant needs no check for a restart.
+      const likeRecord = { meta: {}, ttlMs: 48 * HOUR_MS }
+      await expectRecovery([endpoint], () => leases.tryAcquire(uniqueName(), likeRecord))
     },
   )
 
