@@ -11,7 +11,7 @@ import { eventually } from '../applications/application.js'
 import type { Fixture, Program } from './fixture.js'
 
 const HOST = '127.0.0.1'
-const COMPATIBILITY_DATE = '2026-12-01'
+const COMPATIBILITY_DATE = '2027-01-01'
 /** Ends a request that hangs. */
 const REQUEST_TIMEOUT_MS = 120_000
 
