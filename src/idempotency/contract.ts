@@ -113,7 +113,8 @@ export interface Records {
    */
   finish(run: RunId, end: End, retentionMs: number, call?: CallOptions): Promise<'recorded' | 'lost'>
   /**
-   * Cancels a claim whose `begin` request may still be in flight. If that request arrives later, the store rejects it.
+   * Cancels a claim whose `begin` request may still be in flight. If that request arrives later, the store rejects it,
+   * unless the key had another claim's record: a record remembers only one claim.
    */
   withdraw(run: RunId, call?: CallOptions): Promise<void>
   inspect(key: string, call?: CallOptions): Promise<RecordView | null>

@@ -260,6 +260,31 @@ describe('mysql records', () => {
     await changedRowsPool.end()
   })
 
+  it.each([
+    ['its insert', 1],
+    ['its read', 2],
+  ])('a withdrawal refuses a late begin, even if an expired record is pruned after %s', async (table, checkout) => {
+    const singlePool = server.pool({ connectionLimit: 1 })
+    const records = mysqlRecords(singlePool, { table, clock: createLenientClock() })
+    const request = makeBeginRequest()
+    await records.install()
+    await records.withdraw({ key: request.key, claim: 'earlier' })
+    await singlePool.query('UPDATE ?? SET keep_us = 1', [table]) // The record has expired.
+
+    // The pool has one connection, so the deletion runs right after the statement that is checking it out.
+    let checkouts = 0
+    let deletion: Promise<unknown[]> | undefined
+    singlePool.on('acquire', () => {
+      if (++checkouts === checkout) deletion = singlePool.query('DELETE FROM ?? WHERE keep_us = 1', [table])
+    })
+    await records.withdraw(request)
+
+    expect((await deletion)?.[0]).toMatchObject({ affectedRows: 1 })
+    expect(await records.begin(request)).toEqual({ is: 'ended' })
+    await records.close()
+    await singlePool.end()
+  })
+
   it('mysqlRecords rejects an invalid pool, table name or database name', () => {
     expect(() => mysqlRecords({} as never)).toThrow(/must be a pool/)
     for (const options of [{ table: '' }, { table: 'x'.repeat(65) }, { database: 'a ' }]) {
