@@ -464,3 +464,28 @@ it('node-redis with Sentinel can subscribe after a rejected subscription, and st
   await redisCli(primaryPort, 'publish', 'news', 'hello')
   await waitUntil('the message', () => events.onMessage.mock.calls.length > 0)
 })
+
+it('node-redis with Sentinel subscribes again if its primary changes during a subscription', async () => {
+  const proxied = await connectWithProxies('node-redis 6', 'through Sentinel')
+  const fixture = new WatchFixture(proxied, new VirtualClock())
+  onTestFinished(() => fixture.close())
+  const key = uniqueName()
+  await acquireOrThrow(fixture.store, key, 'a')
+  await fixture.store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
+
+  // The client also emits this event when it replaces its connection to the same primary.
+  fixture.forEachProxy((proxy) => proxy.hang('toClient'))
+  fixture.watch(key, 'b')
+  await waitUntil('the Pub/Sub connection', () => fixture.countConnections('accepted') > 0)
+  const sentinelClient = proxied.client as unknown as EventEmitter
+  sentinelClient.emit('topology-change', { type: 'MASTER_CHANGE' })
+  fixture.forEachProxy((proxy) => proxy.heal())
+
+  // The clock moves so little that no probe is due.
+  await fixture.advanceUntil('the first wake-up', () => fixture.wakeUps > 0, 2)
+  const wakeUpsBeforeRelease = fixture.wakeUps
+  await fixture.store.release(makeGrant(key, 'a'))
+
+  await fixture.advanceUntil('a wake-up by the release', () => fixture.wakeUps > wakeUpsBeforeRelease, 2)
+  expect(fixture.countConnections('accepted')).toBe(2)
+})
