@@ -31,12 +31,14 @@ const sleep = (ms: number) => new Promise<void>((resolve) => void setTimeout(res
 class NaiveLocks implements CaseClient {
   readonly #redis: Redis | Cluster
   readonly #createSubscriber: () => Redis
+  readonly #commandTimeoutMs: number | undefined
   readonly #releaseSha: Promise<string>
   #subscriber: Redis | undefined
 
-  constructor(redis: Redis | Cluster, createSubscriber: () => Redis) {
+  constructor(redis: Redis | Cluster, createSubscriber: () => Redis, commandTimeoutMs?: number) {
     this.#redis = redis
     this.#createSubscriber = createSubscriber
+    this.#commandTimeoutMs = commandTimeoutMs
     // Flaw: the script is loaded only once, when the application starts.
     this.#releaseSha = redis.script('LOAD', COMPARE_AND_DELETE) as Promise<string>
     this.#releaseSha.catch(() => {})
@@ -47,6 +49,9 @@ class NaiveLocks implements CaseClient {
     const deadlineMs = Date.now() + waitMs
     const redisKey = `lock:${key}`
     const queueId = randomUUID()
+
+    // A warm-up has no timeout, because on a busy machine it could otherwise run into the flaws below.
+    Object.assign(this.#redis.options, { commandTimeout: key === 'warm' ? undefined : this.#commandTimeoutMs })
 
     do {
       // Flaw: each attempt has a new value, so after a lost reply the client is blocked by its own lock.
@@ -189,11 +194,10 @@ export const naiveLibrary: LockLibrary = {
   waitLimitMs: 5_000,
   redisKey: (key) => `lock:${key}`,
   async connect({ port, listenPort = port, callTimeoutMs }) {
-    const commandTimeout = Math.max(callTimeoutMs ?? 0, COMMAND_TIMEOUT_MS_MIN)
-    const options = { port, ...(callTimeoutMs === undefined ? {} : { commandTimeout }) }
-    const redis = ignoreErrors(new Redis(options))
+    const commandTimeoutMs = callTimeoutMs === undefined ? undefined : Math.max(callTimeoutMs, COMMAND_TIMEOUT_MS_MIN)
+    const redis = ignoreErrors(new Redis({ port }))
     await waitUntil('the connection', () => redis.status === 'ready') // a command sent before that could time out
-    return new NaiveLocks(redis, () => ignoreErrors(new Redis({ port: listenPort })))
+    return new NaiveLocks(redis, () => ignoreErrors(new Redis({ port: listenPort })), commandTimeoutMs)
   },
   async connectCluster({ ports }) {
     const cluster = ignoreErrors(new Cluster(ports.map((port) => ({ host: '127.0.0.1', port }))))
