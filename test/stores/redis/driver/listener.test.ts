@@ -1,6 +1,7 @@
 // A store receives wake-ups on a separate Pub/Sub connection. These tests route that connection through proxies, which
 // cut it or leave it half-open, with each client on one server, in a Cluster and through Sentinel.
 import type { EventEmitter } from 'node:events'
+import { setImmediate } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createDriver } from '../../../../src/stores/redis/driver/client.js'
@@ -488,4 +489,19 @@ it('node-redis with Sentinel subscribes again if its primary changes during a su
 
   await fixture.advanceUntil('a wake-up by the release', () => fixture.wakeUps > wakeUpsBeforeRelease, 2)
   expect(fixture.countConnections('accepted')).toBe(2)
+})
+
+it('node-redis with Sentinel rejects a subscription to a hung primary as soon as the primary changes', async () => {
+  const { client, proxies, close } = await connectWithProxies('node-redis 6', 'through Sentinel')
+  onTestFinished(close)
+  const subscriber = createDriver(client).subscriber(false, { onUp() {}, onMessage() {} })
+  onTestFinished(() => subscriber.close())
+  for (const proxy of proxies) proxy.hang('toClient')
+  const subscribing = subscriber.subscribe('news')
+  await waitUntil('the Pub/Sub connection', () => proxies.some(({ counts }) => counts.accepted > 0))
+
+  const sentinelClient = client as unknown as EventEmitter
+  sentinelClient.emit('topology-change', { type: 'MASTER_CHANGE' })
+
+  await expect(Promise.race([subscribing, setImmediate('still pending')])).rejects.toThrow('replaced')
 })
