@@ -6,7 +6,7 @@ export class PendingSubscriptions {
   readonly #rejects = new Set<(error: Error) => void>()
 
   /** Settles like `subscribing`, unless `rejectAll` is called first. */
-  track(subscribing: Promise<void>): Promise<void> {
+  track(subscribing: Promise<unknown>): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.#rejects.add(reject)
       void subscribing.then(resolve, reject).finally(() => this.#rejects.delete(reject))
