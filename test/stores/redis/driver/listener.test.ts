@@ -1,7 +1,6 @@
 // A store receives wake-ups on a separate Pub/Sub connection. These tests route that connection through proxies, which
 // cut it or leave it half-open, with each client on one server, in a Cluster and through Sentinel.
 import type { EventEmitter } from 'node:events'
-import { setImmediate } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createDriver } from '../../../../src/stores/redis/driver/client.js'
@@ -18,7 +17,7 @@ import {
   type RedisServer,
   redisCli,
 } from '../../../servers/redis.js'
-import { waitUntil } from '../../../servers/waiting.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { type ClientKind, clientKinds, getClientKind } from '../clients.js'
 import { acquireOrThrow, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { topologyClientKinds } from '../topology-kinds.js'
@@ -503,5 +502,5 @@ it('node-redis with Sentinel rejects a subscription to a hung primary as soon as
   const sentinelClient = client as unknown as EventEmitter
   sentinelClient.emit('topology-change', { type: 'MASTER_CHANGE' })
 
-  await expect(Promise.race([subscribing, setImmediate('still pending')])).rejects.toThrow('replaced')
+  await expect(Promise.race([subscribing, realSleep(0)])).rejects.toThrow('replaced')
 })
