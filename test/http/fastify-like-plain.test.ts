@@ -87,15 +87,6 @@ const KNOWN_DIFFERENCES: readonly KnownDifference[] = [
     example: { handler: 'throws400', onSendBefore: 'throws' },
   },
   {
-    // The error comes while an async hook has the response, so the run counts as failed.
-    name: 'an error that overtakes the response',
-    verdicts: OTHER_RESPONSES,
-    appliesTo: ({ handler, preSerialization, onSendBefore, onSendAfter }) =>
-      handler.startsWith('sendsThenThrows') &&
-      [preSerialization, onSendBefore, onSendAfter].some((hook) => hook !== 'none'),
-    example: { handler: 'sendsThenThrowsSync', onSendBefore: 'async', errorHandler: 'slow' },
-  },
-  {
     // The second rejection waits for the store, so the status of the other one can win.
     name: 'a pair of hooks that both reject the request',
     verdicts: OTHER_RESPONSES,

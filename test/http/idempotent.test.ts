@@ -380,8 +380,8 @@ describe.each(frameworks)('$name', ({ start }) => {
     expect(['location', 'x-seen', 'set-cookie', 'vary'].filter((name) => response.headers.has(name))).toEqual([])
     expect(await readProblemCode(response)).toBe('IN_PROGRESS')
 
-    // A 4xx needs no record, so it is still sent.
-    expect((await post({ key: 'declined', mode: 'status-402' })).status).toBe(402)
+    // A 408 needs no record, so it is still sent.
+    expect((await post({ key: 'slow', mode: 'status-408' })).status).toBe(408)
   })
 
   it('if the client disconnects while the handler is running, its retry gets the response of that run', async () => {

@@ -307,7 +307,7 @@ describe('Fastify', () => {
     })
   })
 
-  it('a stream that fails with a 4xx status frees the key', async () => {
+  it('if a stream fails with a 4xx status, that error response is replayed', async () => {
     const payloads = [
       Readable.from(failAfterFirstChunk(Object.assign(new Error('missing'), { statusCode: 404 }))),
       'found',
@@ -316,7 +316,7 @@ describe('Fastify', () => {
     const post = await start((app) => app.post('/', hooks, async () => payloads.shift()))
 
     expect((await post()).statusCode).toBe(404)
-    expect((await post()).body).toBe('found')
+    expect((await post()).statusCode).toBe(404)
   })
 
   it('an error from scope after a timeout goes to onError', async () => {

@@ -26,7 +26,7 @@ const TYPED_HEADERS = { ...UNTYPED_HEADERS, 'content-type': 'text/plain; charset
 const CONTENTS = [
   // One response for each size, with the three statuses in turn.
   ...SIZES.map((bytes, i) => ({
-    status: [200, 201, 500][i % 3] ?? 200,
+    status: [200, 201, 503][i % 3] ?? 200,
     headers: TYPED_HEADERS,
     parts: generateParts(bytes),
   })),

@@ -18,12 +18,12 @@ interface RouteServer {
   readonly name: string
   create(work: Work): Promise<Server>
   /** Returns the error that a handler throws in order to respond with 409. */
-  createConflict(cause: unknown): Error
+  createConflict(): Error
 }
 
 const options = { scope: () => 'ada' }
 const statusOf = (error: unknown): number => Object(error).status ?? Object(error).statusCode ?? 400
-const createConflict = (cause: unknown): Error => Object.assign(new Error('busy', { cause }), { status: 409 })
+const createConflict = (): Error => Object.assign(new Error('busy'), { status: 409 })
 
 async function createExpressServer(createApp: typeof express, work: Work): Promise<Server> {
   const app = createApp().post('/', expressIdempotent(memoryRecords(), options), (_req, res, next) => {
@@ -55,5 +55,5 @@ export const ROUTE_SERVERS: readonly RouteServer[] = [
     create: (work: Work) => createFastifyServer(fastify, work),
     createConflict,
   })),
-  { name: 'Hono', create: createHonoServer, createConflict: (cause) => new HTTPException(409, { cause }) },
+  { name: 'Hono', create: createHonoServer, createConflict: () => new HTTPException(409) },
 ]

@@ -183,12 +183,12 @@ describe('lost requests and replies', () => {
     await expect(fixture.run(mustNotRun)).rejects.toBeInstanceOf(UnknownOutcomeError)
   })
 
-  it('if the store does not respond after the work fails, the caller gets the error of the work and a warning', async () => {
+  it('if the store does not respond when a failure is forgotten, the caller gets the error of the work and a warning', async () => {
     const warnings = captureWarningsWithCode('HOLDFAST_KEY_NOT_FREED')
     const fixture = createOnceFixture()
     fixture.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
 
-    const result = trackPromise(fixture.run(() => Promise.reject(new Error('no'))))
+    const result = trackPromise(fixture.run(() => Promise.reject(new Error('no')), { onFailure: () => 'forget' }))
     await fixture.clock.advance(60_000)
 
     expect(result.error).toMatchObject({ message: 'no' })
