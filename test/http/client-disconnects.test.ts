@@ -17,7 +17,10 @@ import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { waitUntil } from '../servers/waiting.js'
 import { type CreateFastify, FASTIFY_RELEASES } from './fastify-releases.js'
+import { expectRefusedRetries } from './refused-retries.js'
 import { listen } from './servers.js'
+
+expectRefusedRetries()
 
 const host = '127.0.0.1'
 /** The 'claim' is the store's `begin` call, and the 'record' its `finish` call. Each can also pause at its response. */

@@ -10,7 +10,10 @@ import { isHeaderKeptByDefault, responseCodec } from '../../src/http/stored-resp
 import type { Records } from '../../src/idempotency/contract.js'
 import { StoreError } from '../../src/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
+import { expectRefusedRetries } from './refused-retries.js'
 import { frameworks, OUTER_HEADER } from './servers.js'
+
+expectRefusedRetries()
 
 const JSON_BODY = '{"amount":100,"to":"shop"}'
 

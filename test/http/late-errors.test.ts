@@ -15,7 +15,10 @@ import { expressIdempotent, fastifyIdempotent, type IdempotentOptions } from '..
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { toRouteOptions } from './fastify-hooks.js'
+import { expectRefusedRetries } from './refused-retries.js'
 import { listen } from './servers.js'
+
+expectRefusedRetries()
 
 const POST = { method: 'POST', headers: { 'idempotency-key': 'k' } }
 /** After an error, a response whose headers are sent has this long to end. Then its connection is closed. */

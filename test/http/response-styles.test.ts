@@ -15,8 +15,11 @@ import type { AddressInfo } from 'node:net'
 import { gunzipSync } from 'node:zlib'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { seededRandom } from '../../src/testing/index.js'
+import { expectRefusedRetries } from './refused-retries.js'
 import { COMPRESSIONS, RESPONSE_BYTES_MAX, type ResponsePlan, responders } from './responders.js'
 import { listen } from './servers.js'
+
+expectRefusedRetries()
 
 const random = seededRandom(1)
 /** The largest size fills the buffers of Node's streams, even when it is compressed. */

@@ -221,10 +221,15 @@ it.each([
     req.once('timeout', () => res.sendStatus(status))
     next()
   }
-  const app = express().post('/', timeout, expressIdempotent(memoryRecords(), { ...makeOptions(), decide }), (req) => {
-    charges++
-    req.emit('timeout') // the timeout fires after the charge, and the handler never responds
-  })
+  const app = express().post(
+    '/',
+    timeout,
+    expressIdempotent(memoryRecords(), { ...makeOptions(), decide, onError() {} }),
+    (req) => {
+      charges++
+      req.emit('timeout') // the timeout fires after the charge, and the handler never responds
+    },
+  )
   const { send, close } = await listen(createServer(app))
   onTestFinished(close)
 

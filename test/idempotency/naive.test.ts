@@ -1,12 +1,15 @@
 // Tests the shared cases of idempotency records, by running them on implementations with deliberate bugs.
 import { beforeAll, describe, expect, it } from 'vitest'
 import { VirtualClock } from '../../src/testing/index.js'
+import { failureCases } from './failure-cases.js'
 import { type DeliberateBug, deliberateBugs, naiveRecords } from './naive-records.js'
 import { recordCases } from './record-cases.js'
 
+const allCases = [...recordCases, ...failureCases]
+
 async function findFailingCases(bug: DeliberateBug): Promise<string[]> {
   const failingIds: string[] = []
-  for (const { id, run } of recordCases) {
+  for (const { id, run } of allCases) {
     const clock = new VirtualClock()
     const records = naiveRecords(bug, clock)
     const target = {
@@ -39,7 +42,7 @@ describe('naive records', () => {
 
   it('every record case catches at least one deliberate bug', () => {
     const failingCases = new Set([...failingCasesByBug.values()].flat())
-    const casesThatNeverFail = recordCases.map(({ id }) => id).filter((id) => !failingCases.has(id))
+    const casesThatNeverFail = allCases.map(({ id }) => id).filter((id) => !failingCases.has(id))
 
     expect(casesThatNeverFail).toEqual([])
   })

@@ -129,6 +129,18 @@ export function defineOnceInTransactionTests<Transaction>(
       expect(await readAmountSpent()).toBe(0)
     })
 
+    it('the refusal after an unknown outcome offers only forget, after which the work runs', async () => {
+      await startWithNewKey()
+      await expect(once(target.records, options(), () => Promise.reject(new RangeError()))).rejects.toThrow(RangeError)
+
+      const refusal = await pay().catch(String)
+      expect(refusal).toMatch(/failed with RangeError.*records\.forget\(key\)/)
+      expect(refusal).not.toContain('onUnknown')
+
+      await target.records.forget(options().key)
+      expect(await pay()).toEqual({ paid: 100 })
+    })
+
     it('a plain `once` sees the record of a transaction', async () => {
       await startWithNewKey()
       await pay()

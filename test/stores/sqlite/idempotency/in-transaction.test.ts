@@ -57,6 +57,20 @@ describe('onceInTransaction on SQLite', () => {
     expect(readBalance()).toBe(900)
   })
 
+  it('forget frees the key of failed work that was committed, once its run has expired', async () => {
+    const forget = () => db.transaction(() => records.forget(db, options.key)).immediate()
+    const failingWork = () => JSON.parse('not JSON')
+    db.transaction(() => expect(() => onceInTransaction(db, records, options, failingWork)).toThrow()).immediate()
+    expect(forget).toThrow('is still in progress')
+
+    await clock.advance(86_400_000)
+    expect(forget()).toBe(true)
+    expect(forget()).toBe(false)
+
+    expect(pay()).toEqual({ paid: 100 })
+    expect(forget).toThrow('has a recorded outcome')
+  })
+
   it('if the record is deleted during the work, the call throws LeaseLostError and is rolled back', () => {
     expect(() => pay(() => db.exec('DELETE FROM holdfast_record'))).toThrow(LeaseLostError)
     expect(readBalance()).toBe(1000)
