@@ -12,7 +12,9 @@ const createRequest = (method, init) =>
 export async function requests() {
   await checkDisconnect()
   await checkHonoHeaders()
-  await checkTimeout()
+  await checkDeadline()
+  await checkFailedWork()
+  await checkFailedHandlers()
 }
 
 async function checkDisconnect() {
@@ -44,16 +46,59 @@ async function checkHonoHeaders() {
   assert.equal(headers.get('cache-control'), 'no-store')
 }
 
-async function checkTimeout() {
+async function checkDeadline() {
+  const deadline = new AbortController()
+  const handle = idempotent(memoryRecords(), options)
+  const pay = handle(({ signal }) => {
+    deadline.abort(new DOMException('timed out', 'TimeoutError'))
+    return new Response(signal.reason?.name)
+  })
+
+  const response = await pay(createRequest('POST', { signal: deadline.signal }))
+
+  assert.equal(await response.text(), 'TimeoutError')
+}
+
+async function checkFailedWork() {
   const records = memoryRecords()
   const pay = (work) => once(records, { key: 'k', fingerprint: 'f' }, work)
-  async function timeOut() {
-    const signal = AbortSignal.timeout(1)
-    while (!signal.aborted) await new Promise((resolve) => setTimeout(resolve, 5))
-    throw signal.reason
+
+  await assert.rejects(pay(() => fetch('not a URL')))
+  await assert.rejects(pay(String), { code: 'UNKNOWN_OUTCOME', message: /failed with TypeError/ })
+
+  assert.equal(await records.forget('k'), true)
+  assert.equal(await pay(() => 'paid'), 'paid')
+}
+
+async function checkFailedHandlers() {
+  const throwError = () => Promise.reject(new Error('after the charge'))
+  const respondWith = (status) => () => new Response('failed', { status })
+  const cases = [
+    { fail: throwError, retryStatus: 500, charges: 1 },
+    { fail: respondWith(500), retryStatus: 500, charges: 1 },
+    { fail: respondWith(429), retryStatus: 429, charges: 1 },
+    { fail: throwError, onUnknown: 'run', retryStatus: 201, charges: 2 },
+    { fail: respondWith(429), onUnknown: 'run', retryStatus: 201, charges: 2 },
+  ]
+
+  for (const { fail, onUnknown, ...expected } of cases) {
+    for (const protect of [protectWebHandler, protectHonoRoute]) {
+      let charges = 0
+      const handler = () => (++charges === 1 ? fail() : new Response('paid', { status: 201 }))
+      const pay = protect({ ...options, onUnknown, onError() {} }, handler)
+
+      await pay(createRequest('POST')).catch(() => {})
+      const retry = await pay(createRequest('POST'))
+
+      assert.deepEqual({ retryStatus: retry.status, charges }, expected)
+    }
   }
+}
 
-  await assert.rejects(pay(timeOut), { name: 'TimeoutError' })
+const protectWebHandler = (options, handler) => idempotent(memoryRecords(), options)(handler)
 
-  await assert.rejects(pay(String), { code: 'UNKNOWN_OUTCOME' })
+function protectHonoRoute(options, handler) {
+  const app = new Hono().onError((_error, c) => c.text('failed', 500))
+  app.post('/', honoIdempotent(memoryRecords(), options), handler)
+  return async (request) => app.fetch(request)
 }
