@@ -10,6 +10,8 @@ import {
   UnknownOutcomeError,
 } from '../../src/idempotency/index.js'
 
+const DAY_MS = 86_400_000
+
 export interface TransactionTarget<Transaction> {
   readonly records: Records & TransactionRecords<Transaction>
   /** Runs the body in a transaction of the application; rolls back when it throws. */
@@ -139,6 +141,19 @@ export function defineOnceInTransactionTests<Transaction>(
 
       await target.records.forget(options().key)
       expect(await pay()).toEqual({ paid: 100 })
+    })
+
+    it('a result is kept for 35 days, unless retentionMs is set', async () => {
+      const readKeptDays = async () =>
+        Math.round(Number((await target.records.inspect(options().key))?.remainingMs) / DAY_MS)
+
+      await startWithNewKey()
+      await pay()
+      expect(await readKeptDays()).toBe(35)
+
+      await startWithNewKey()
+      await pay({ retentionMs: DAY_MS })
+      expect(await readKeptDays()).toBe(1)
     })
 
     it('a plain `once` sees the record of a transaction', async () => {

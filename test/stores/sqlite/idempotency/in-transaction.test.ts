@@ -57,6 +57,19 @@ describe('onceInTransaction on SQLite', () => {
     expect(readBalance()).toBe(900)
   })
 
+  it('by default, a repeat is recognized for 35 days', async () => {
+    const payWithDefaults = () => pay(undefined, { retentionMs: undefined })
+    payWithDefaults()
+
+    await clock.advance(35 * 86_400_000 - 1)
+    payWithDefaults()
+    expect(readBalance()).toBe(900)
+
+    await clock.advance(1)
+    payWithDefaults()
+    expect(readBalance()).toBe(800)
+  })
+
   it('forget frees the key of failed work that was committed, once its run has expired', async () => {
     const forget = () => db.transaction(() => records.forget(db, options.key)).immediate()
     const failingWork = () => JSON.parse('not JSON')
