@@ -90,20 +90,19 @@ it('keeps a replay intact if a session middleware delays its end', async () => {
   await expectRunReplayAndRejection()
 })
 
-const errorWith = (fields: object) => Object.assign(new Error('refused'), fields)
-
 it.each([
-  ["does not charge again after an SDK's 429", errorWith({ statusCode: 429, headers: { date: 'today' } }), 500],
-  ["lets a retry run after the application's own error with a statusCode", errorWith({ statusCode: 422 }), 201],
-  ["lets a retry run after the application's own 409", new ConflictException(), 201],
-])('%s', async (_title, error, retryStatus) => {
+  ['an unexpected error', new Error('failed'), { code: 'UNKNOWN_OUTCOME' }],
+  ["an SDK's 429", Object.assign(new Error('slow down'), { statusCode: 429 }), { statusCode: 429 }],
+  ["the application's own 409", new ConflictException(), { statusCode: 409 }],
+])('does not charge again after %s', async (_title, error, retryBody) => {
   afterCharge.mockImplementationOnce(() => {
     throw error
   })
   await app.listen(0, '127.0.0.1')
   await post({ 'idempotency-key': 'k' })
 
-  const [status] = await post({ 'idempotency-key': 'k' })
+  const [, body] = await post({ 'idempotency-key': 'k' })
 
-  expect(status).toBe(retryStatus)
+  expect(body).toMatchObject(retryBody)
+  expect(afterCharge).toHaveBeenCalledTimes(1)
 })
