@@ -4,7 +4,7 @@ import { sql } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/pglite'
 import { afterAll, beforeAll, expect, it, vi } from 'vitest'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
-import { postgresRecords } from '../../../../src/stores/postgres/index.js'
+import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { defineRecordTests } from '../../../idempotency/run-cases.js'
 import { defineOnceInTransactionTests } from '../../../idempotency/transaction-cases.js'
 import { createLenientClock } from '../../shared/sql/timing.js'
@@ -70,4 +70,15 @@ it("sends nothing in the background, where it would join the application's next 
 
   expect(exec).not.toHaveBeenCalled()
   expect(query).not.toHaveBeenCalled()
+})
+
+it("a fence's admit rejects a stale token in a transaction of PGlite", async () => {
+  const fence = postgresFence()
+  await db.exec(fence.schema)
+  const admit = (token: number) =>
+    db.transaction((tx) => fence.admit(tx, { key: 'report', token, claim: `claim-${token}`, holder: 'test' }))
+
+  await admit(2)
+
+  await expect(admit(1)).rejects.toMatchObject({ code: 'STALE_TOKEN' })
 })
