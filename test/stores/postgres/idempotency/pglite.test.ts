@@ -2,8 +2,8 @@
 import { PGlite, type Transaction } from '@electric-sql/pglite'
 import { sql } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/pglite'
-import { afterAll, beforeAll, expect, it, vi } from 'vitest'
-import { onceInTransaction } from '../../../../src/idempotency/index.js'
+import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { defineRecordTests } from '../../../idempotency/run-cases.js'
 import { defineOnceInTransactionTests } from '../../../idempotency/transaction-cases.js'
@@ -70,6 +70,19 @@ it("sends nothing in the background, where it would join the application's next 
 
   expect(exec).not.toHaveBeenCalled()
   expect(query).not.toHaveBeenCalled()
+})
+
+it("once is refused inside the application's own begin, whose rollback would undo the record", async () => {
+  const records = openRecords('refused')
+  await records.install()
+  await db.exec('begin')
+  onTestFinished(async () => void (await db.exec('rollback')))
+  const work = vi.fn()
+
+  // PGlite's clock is coarse, so a test by timestamps would pass only some of these attempts.
+  for (let attempt = 0; attempt < 20; attempt++) await expect(once(records, EVENT, work)).rejects.toThrow('transaction')
+
+  expect(work).not.toHaveBeenCalled()
 })
 
 it("a fence's admit rejects a stale token in a transaction of PGlite", async () => {
