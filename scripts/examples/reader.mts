@@ -7,7 +7,7 @@ declare global {
   /** Charges a payment. Its provider charges only once for each idempotency key. */
   var charge: (
     amount: number,
-    options?: { idempotencyKey?: string; signal?: AbortSignal },
+    options?: { idempotencyKey?: string; reference?: string; signal?: AbortSignal },
   ) => Promise<{ id: string; amount: number }>
   /** Looks up an earlier charge at the provider. */
   var findCharge: (idempotencyKey: string) => Promise<{ id: string; amount: number } | undefined>

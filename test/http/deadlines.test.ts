@@ -1,6 +1,7 @@
 // The middleware hides a client's disconnect from `request.signal`, but an application's deadline must get through.
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'
+import { connect, constants } from 'node:http2'
 import express from 'express'
 import express4 from 'express4'
 import fastify from 'fastify'
@@ -144,4 +145,44 @@ it("Fastify's handlerTimeout reaches the handler", async () => {
 
   expect(response.statusCode).toBe(503)
   expect(await abortReason.promise).toMatchObject({ code: 'FST_ERR_HANDLER_TIMEOUT' })
+})
+
+it("over HTTP/2, the application's signal stays hidden if it aborts because the client has cancelled", async () => {
+  const wasAborted = deferred<boolean>()
+  const hooks = toRouteOptions(fastifyIdempotent(memoryRecords(), options))
+  const app = fastify({ http2: true }).addHook('onRequest', async (request) => {
+    const controller = new AbortController()
+    request.raw.on('aborted', () => controller.abort())
+    setSignal(request, controller.signal)
+  })
+  app.post('/', hooks, async ({ raw, signal }) => {
+    stream.close(constants.NGHTTP2_CANCEL)
+    await once(raw, 'aborted')
+    wasAborted.resolve(signal.aborted)
+  })
+  const session = connect(await app.listen({ port: 0, host: '127.0.0.1' }))
+  onTestFinished(() => {
+    session.destroy()
+    return app.close()
+  })
+
+  const stream = session.request({ ':method': 'POST', ...POST.headers }).end()
+
+  expect(await wasAborted.promise).toBe(false)
+})
+
+it('half a JSON response that a deadline has cut short is not replayed as a success', async () => {
+  const deadline = new AbortController()
+  const app = express().use((req, _res, next) => setSignal(req, deadline.signal) && next())
+  app.post('/', expressIdempotent(memoryRecords(), { ...options, onError() {} }), (_req, res) => {
+    deadline.abort(TIMEOUT)
+    res.type('json').end('[1,')
+  })
+  const { send, close } = await listen(createServer(app))
+  onTestFinished(close)
+  await send('/', POST)
+
+  const retry = await send('/', POST)
+
+  expect(await retry.text()).toContain('UNKNOWN_OUTCOME')
 })

@@ -31,7 +31,7 @@ export const failureCases: readonly RecordCase[] = [
       const refusal = await call(other, work).catch(String)
 
       expect(work).not.toHaveBeenCalled()
-      expect(refusal).toMatch(/^UnknownOutcomeError: .* failed with TypeError \(ECONNRESET\)/)
+      expect(refusal).toMatch(/^UnknownOutcomeError: .* failed with TypeError \(cause\.code ECONNRESET\)/)
       expect(refusal).not.toContain('ada@')
       expect(await other.inspect(KEY)).toMatchObject({ state: 'unknown', end: null })
     },

@@ -53,9 +53,10 @@ class CardError extends Error {}
 it.each([
   ['Error', new Error('secret')],
   ['CardError', new CardError('secret')],
-  ['CardError (23505)', Object.assign(new CardError(), { name: 'error', code: '23505' })],
-  ['MongoServerError (11000)', errorWith({ name: 'MongoServerError', code: 11_000 })],
-  ['TypeError (ECONNRESET)', new TypeError('fetch failed', { cause: errorWith({ code: 'ECONNRESET' }) })],
+  ['CardError (code 23505)', Object.assign(new CardError(), { name: 'error', code: '23505' })],
+  ['MongoServerError (code 11000)', errorWith({ name: 'MongoServerError', code: 11_000 })],
+  ['Error (code rate_limit, statusCode 429)', errorWith({ code: 'rate_limit', statusCode: 429 })],
+  ['TypeError (cause.code ECONNRESET)', new TypeError('fetch failed', { cause: errorWith({ code: 'ECONNRESET' }) })],
   ['Error', errorWith({ name: 'a name\nwith a secret', code: 'a code with a secret' })],
   ['Error', Object.defineProperty(new Error(), 'code', { get: () => expect.unreachable() })],
   ['a value that is not an Error', 'secret'],
@@ -70,7 +71,7 @@ it.each([
 it('the refusal after an error names each way out', async () => {
   const { message } = await refusalAfter(new Error('no'))
 
-  expect(message).toMatch(/onUnknown: 'run'.*records\.forget\(key\).*onUnknown function.*onFailure/)
+  expect(message).toMatch(/onUnknown: 'run'.*records\.forget\("tenant-1:pay:1"\).*onUnknown function.*onFailure/)
 })
 
 it('the refusal after a crash does not offer onFailure, which a crash never calls', async () => {

@@ -136,7 +136,7 @@ export function defineOnceInTransactionTests<Transaction>(
       await expect(once(target.records, options(), () => Promise.reject(new RangeError()))).rejects.toThrow(RangeError)
 
       const refusal = await pay().catch(String)
-      expect(refusal).toMatch(/failed with RangeError.*records\.forget\(key\)/)
+      expect(refusal).toMatch(/failed with RangeError.*records\.forget\("key-/)
       expect(refusal).not.toContain('onUnknown')
 
       await target.records.forget(options().key)
