@@ -1,6 +1,6 @@
 // The rest of what the connection guard does on Postgres or MySQL (late-statements.ts has the late writes themselves):
 // inner transactions, the setups that it refuses, and correct programs that it must leave alone.
-import { Kysely, MysqlDialect, PostgresDialect } from 'kysely'
+import { CompiledQuery, Kysely, type Logger, MysqlDialect, PostgresDialect } from 'kysely'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { deferred } from '../../../../src/core/deferred.js'
 import { createLeases } from '../../../../src/index.js'
@@ -113,6 +113,20 @@ export function defineGuardTests(engine: 'postgres' | 'mysql', subject: LateStat
       expect(outcomes.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
     })
 
+    it('a logger that wraps the connection during a transaction can write after its rollback', async () => {
+      const id = uniqueName()
+      const tx: Connection = await subject.connect()
+      await beginFenced(tx)
+      const connection = tx.connection?.promise ? tx.connection : tx
+      const guardedQuery = connection.query
+      connection.query = (...args: unknown[]) => guardedQuery.apply(connection, args)
+
+      await tx.query('rollback')
+      await tx.query(insertNoteSql(id))
+
+      expect(await hasNote(id)).toBe(true)
+    })
+
     it("the pool's next borrower can write after a rollback", async () => {
       const id = uniqueName()
       const pool: Connection = subject.pool()
@@ -210,11 +224,39 @@ export function defineGuardTests(engine: 'postgres' | 'mysql', subject: LateStat
     })
   })
 
-  it('admit rejects a transaction of a Kysely that keeps writing after its rollback', async () => {
+  function openKysely(log?: Logger): Kysely<unknown> {
     const pool = Object(subject.pool())
-    const db = new Kysely({
-      dialect: engine === 'mysql' ? new MysqlDialect({ pool: pool.pool }) : new PostgresDialect({ pool }),
+    const dialect = engine === 'mysql' ? new MysqlDialect({ pool: pool.pool }) : new PostgresDialect({ pool })
+    return new Kysely({ dialect, ...(log && { log }) })
+  }
+
+  it("a write rejects if Kysely's logger delays the statement in front of it until after the rollback", async () => {
+    const id = uniqueName()
+    const [readIsLogged, rollbackIsLogged] = [deferred(), deferred()]
+    const db = openKysely(async ({ query }) => {
+      if (query.sql === 'rollback') rollbackIsLogged.resolve()
+      if (query.sql !== 'select 1') return
+      readIsLogged.resolve()
+      await rollbackIsLogged.promise
+      await hasNote(id) // A round trip, during which the rollback's result would reach Kysely.
     })
+    let lateWrite = Promise.resolve<unknown>(undefined)
+
+    const transaction = db.transaction().execute(async (tx) => {
+      await fence.admit(tx as never, makeUniqueGrant())
+      const statements = ['select 1', insertNoteSql(id)].map((sql) => tx.executeQuery(CompiledQuery.raw(sql)))
+      lateWrite = Promise.allSettled(statements)
+      await readIsLogged.promise
+      throw BRANCH_FAILURE
+    })
+    await expect(transaction).rejects.toBe(BRANCH_FAILURE)
+    await lateWrite
+
+    expect(await hasNote(id)).toBe(false)
+  })
+
+  it('admit rejects a transaction of a Kysely that keeps writing after its rollback', async () => {
+    const db = openKysely()
 
     const admitting = db.transaction().execute((tx) => {
       // Before 0.28.11, a transaction has the same kind of executor as the main object.
