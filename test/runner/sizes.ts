@@ -32,7 +32,7 @@ export const SOAK_PARTS = {
   spec: { about: 'the exhaustive model of the cache, and the largest models of locks', path: /^spec\/|\/model\// },
   random: {
     about: 'simulations and property tests with many more seeds, and the mutants of the cache and of tasks',
-    path: /simulation|parsers|\/(plan|limit|indexed)\.|sqlite\/drivers/,
+    path: /simulation|parsers|\/(plan|limit|indexed)\.|sqlite\/drivers|same-with-admit/,
   },
   releases: {
     about: 'the previous release beside this version on every store, and the installation from git',
