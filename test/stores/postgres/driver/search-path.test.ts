@@ -17,7 +17,9 @@ const LOCK = 'nightly'
 // Production holds the lock, and has saved a result.
 beforeAll(async () => {
   await fixture.server.sql(`create role staging superuser login; create schema staging; create schema preview;
-    create role "Mixed, Case" superuser login; create schema "Mixed, Case"`)
+    create role "Mixed, Case" superuser login; create schema "Mixed, Case";
+    create role supabase superuser login; alter role supabase set search_path to "\\$user", public, extensions;
+    create role branch superuser login; alter role branch set search_path to "\\$user", preview, public`)
   await acquireOrThrow(fixture.createStore(), LOCK, 'production')
   await pay(fixture.createPool(), {}, 'real receipt')
 })
@@ -45,6 +47,7 @@ describe.each<[string, string, () => PostgresClient]>([
   ['a quoted schema that resembles public', 'PUBLIC', () => createPoolWithPath('"PUBLIC"')],
   ["the role's own schema", 'staging', () => fixture.createPool({ max: 2 }, urlAs('staging'))],
   ["the role's own quoted schema", 'Mixed, Case', () => fixture.createPool({ max: 2 }, urlAs('Mixed, Case'))],
+  ["a schema after Supabase's first name", 'preview', () => fixture.createPool({ max: 2 }, urlAs('branch'))],
   ["Prisma's URL", 'preview', () => fixture.createPool({ max: 2 }, `${fixture.server.url}?schema=preview`)],
   ['a search_path in postgres.js', 'preview', () => openPostgresJs({ connection: { search_path: 'preview' } })],
 ])('a client that selects %s', (_, schema, open) => {
@@ -72,6 +75,13 @@ it('a preview that names its own schema gets its own locks and results', async (
 
 it.each(['"$user",public,extensions', 'pg_catalog,public', 'PUBLIC', '""'])('the path %s is accepted', async (path) => {
   const pool = createPoolWithPath(path)
+
+  expect(await acquire(pool)).toMatchObject({ is: 'held' })
+  expect(await pay(pool)).toBe('real receipt')
+})
+
+it("Supabase's default path, whose first name has a backslash, is accepted", async () => {
+  const pool = fixture.createPool({ max: 2 }, urlAs('supabase'))
 
   expect(await acquire(pool)).toMatchObject({ is: 'held' })
   expect(await pay(pool)).toBe('real receipt')
