@@ -71,7 +71,7 @@ describe('without contention', () => {
   // MySQL has no SET STATEMENT, so it takes two statements to limit a lock wait.
   const LOCK_TIMEOUT_STATEMENTS = isMysql ? 2 : 0
   // `admit` checks that the transaction has not read before.
-  const EARLIER_READ_STATEMENTS = 3
+  const EARLIER_READ_STATEMENTS = 2
 
   it.each([
     ['a new token', grantWith(3), 5, 8],

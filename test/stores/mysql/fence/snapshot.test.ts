@@ -43,8 +43,21 @@ it("admit says that only the session's isolation level counts, and accepts the t
   await fence.admit(tx, makeUniqueGrant())
 })
 
+it("admit rejects a transaction that has read a table after a reset of its connection's counters", async () => {
+  // The first transaction leaves the savepoint counter above the values that it has after the reset.
+  const tx = await runOnConnection('BEGIN', 'SELECT * FROM notes', 'SAVEPOINT a', 'SAVEPOINT b', 'COMMIT', 'BEGIN')
+  await fence.admit(tx, makeUniqueGrant())
+  await tx.changeUser({})
+
+  await tx.beginTransaction()
+  await tx.query('SELECT * FROM notes')
+
+  await expect(fence.admit(tx, makeUniqueGrant())).rejects.toThrow(REFUSAL)
+})
+
 it.each([
   ['statements without a table', ['BEGIN', 'SET @tenant = 1', 'SELECT NOW()', 'SAVEPOINT own']],
+  ['a savepoint in an earlier transaction', ['BEGIN', 'SELECT * FROM notes', 'SAVEPOINT own', 'COMMIT', 'BEGIN']],
   ['a read before the transaction', ['SELECT * FROM notes', 'BEGIN']],
   [
     'a read at READ COMMITTED',
