@@ -11,6 +11,15 @@ interface Counter {
 
 export const COLUMNS = { id: { type: 'integer', primary: true }, n: { type: 'integer' } } as const
 
+/** Returns an entity manager that has loaded counter 1. */
+async function loadWithMikroOrm(url: string) {
+  const Counter = new MikroSchema<Counter>({ name: 'counters', properties: COLUMNS })
+  const orm = await MikroORM.init({ entities: [Counter], clientUrl: url })
+  const em = orm.em.fork()
+  await em.findOneOrFail(Counter, 1)
+  return { Counter, orm, em }
+}
+
 export const counters: Counters = {
   async saveAll(url, ids, { cascades }, admit) {
     const Counter = new EntitySchema<Counter & { panel: object }>({
@@ -35,11 +44,7 @@ export const counters: Counters = {
   },
 
   async readAgain(url, betweenReads, options, admit) {
-    const Counter = new MikroSchema<Counter>({ name: 'counters', properties: COLUMNS })
-    const orm = await MikroORM.init({ entities: [Counter], clientUrl: url })
-    const em = orm.em.fork()
-
-    await em.findOneOrFail(Counter, 1)
+    const { Counter, orm, em } = await loadWithMikroOrm(url)
     await betweenReads()
     return em
       .transactional(async (tx) => {
@@ -50,5 +55,19 @@ export const counters: Counters = {
         return n
       }, options)
       .finally(() => orm.close())
+  },
+
+  async readAfterBegin(url, betweenReads, { forks }, admit) {
+    const { Counter, orm, em } = await loadWithMikroOrm(url)
+    await betweenReads()
+    const tx = forks ? em.fork() : em
+    await tx.begin()
+    try {
+      await admit(tx)
+      return (await tx.findOneOrFail(Counter, 1)).n
+    } finally {
+      await tx.rollback()
+      await orm.close()
+    }
   },
 }

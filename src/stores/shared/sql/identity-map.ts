@@ -26,7 +26,7 @@ export function checkIdentityMapIsEmpty(em: EntityManager): void {
     (em.getMetadata().find(entity.constructor)?.primaryKeys.length ?? 1)
   if ([...unitOfWork.getIdentityMap()].some(isLoaded)) {
     const expected =
-      "must have an empty identity map, or MikroORM reuses entities that miss the previous holder's writes: pass { clear: true } to em.transactional, and load your entities after admit"
+      "must have an empty identity map, or MikroORM reuses entities that miss the previous holder's writes: pass { clear: true } to em.transactional, or call begin() on a new em.fork(), and load your entities after admit"
     throw new InvalidArgumentError('tx', em, expected)
   }
   checkedTransactions.add(transaction)

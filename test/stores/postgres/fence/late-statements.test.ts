@@ -148,6 +148,16 @@ describe('with an entity that MikroORM loaded before the transaction', () => {
     await expect(readAgain({})).rejects.toThrow('pass { clear: true }')
   })
 
+  it('admit also names em.fork(), after which a transaction of em.begin() reads the new value', async () => {
+    const { readAfterBegin } = await loadCounters()
+    const increment = () => fixture.server.sql('update counters set n = n + 1')
+    const read = (forks: boolean) =>
+      readAfterBegin(fixture.server.url, increment, { forks }, (tx) => fence.admit(tx, makeUniqueGrant()))
+
+    await expect(read(false)).rejects.toThrow('em.fork()')
+    expect(await read(true)).toBe(2)
+  })
+
   it('with `clear`, the transaction reads the new value, and can call admit again, also when nested', async () => {
     expect(await readAgain({ clear: true })).toBe(1)
   })

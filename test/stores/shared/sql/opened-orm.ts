@@ -81,6 +81,13 @@ export interface Counters {
     options: { clear?: boolean },
     admit: (tx: OrmObject) => Promise<void>,
   ): Promise<number>
+  /** Like `readAgain`, with `em.begin()`. With `forks`, it begins on a fork of the entity manager. */
+  readAfterBegin(
+    url: string,
+    between: () => Promise<unknown>,
+    options: { forks: boolean },
+    admit: (tx: OrmObject) => Promise<void>,
+  ): Promise<number>
 }
 
 /** The timeout of Prisma's transactions. Tests find Prisma's timer by this unusual delay, and fire it early. */
