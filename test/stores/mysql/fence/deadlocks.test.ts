@@ -73,11 +73,6 @@ describe.each([
       tx.release()
       return write
     },
-    // The oldest release starts the next command recursively if one ends without a round trip.
-    async 'the last of 5,000 writes'(tx, id) {
-      for (let i = 1; i < 5_000; i++) tx.query(INSERT_SQL, [id]).catch(ignore)
-      return tx.query(INSERT_SQL, [id])
-    },
   }
 
   it.each(Object.entries(WRITES))(
@@ -191,8 +186,18 @@ describe.each([
     expect(callback).toHaveBeenCalledOnce()
   })
 
-  // The oldest release has neither `reset` nor `pipelining`.
-  if (!name.includes('newest')) return
+  if (name.includes('oldest')) {
+    // This release starts the next command recursively if one ends without a round trip.
+    it('20,000 writes that are queued behind a deadlock reject without overflowing the stack', async () => {
+      const { tx } = await beginFenced()
+      const write = () => new Promise((resolve) => tx.connection.query(INSERT_SQL, [uniqueName()], resolve))
+
+      const errors = await queueBehindDeadlock(tx, () => Promise.all(Array.from({ length: 20_000 }, write)))
+
+      expect([...new Set(errors)]).toMatchObject([DEADLOCK])
+    })
+    return // It has neither `reset` nor `pipelining`.
+  }
 
   it('after a deadlock and a reset without a rollback, the connection can write', async () => {
     const id = uniqueName()

@@ -244,14 +244,15 @@ export function defineGuardTests(engine: 'postgres' | 'mysql', subject: LateStat
 
     const transaction = db.transaction().execute(async (tx) => {
       await fence.admit(tx as never, makeUniqueGrant())
-      const statements = ['select 1', insertNoteSql(id)].map((sql) => tx.executeQuery(CompiledQuery.raw(sql)))
-      lateWrite = Promise.allSettled(statements)
+      lateWrite = Promise.all(['select 1', insertNoteSql(id)].map((sql) => tx.executeQuery(CompiledQuery.raw(sql))))
+      lateWrite.catch(() => {}) // It is checked below.
       await readIsLogged.promise
       throw BRANCH_FAILURE
     })
     await expect(transaction).rejects.toBe(BRANCH_FAILURE)
-    await lateWrite
 
+    // The error must be the guard's, because Kysely 0.28.11 would not reject this write itself.
+    await expect(lateWrite).rejects.toThrow('the fenced transaction has ended')
     expect(await hasNote(id)).toBe(false)
   })
 
