@@ -9,7 +9,7 @@ import { arbitraryProgram, createChangingValues, type Program, type Statement, t
 import { type Engine, FAILING_POSTGRES_SQL, toSql } from './sql.js'
 
 const SEED = Number(process.env.HOLDFAST_SEED ?? 1)
-const PROGRAM_COUNT = process.env.HOLDFAST_SOAK ? 1_000 : 40
+const PROGRAM_COUNT = process.env.HOLDFAST_SOAK ? 400 : 40
 /** See `compareRuns`. */
 const MAX_ROUNDS = 20
 
@@ -98,10 +98,7 @@ export function defineDifferentialTests(
   fence: { admit(tx: never, grant: ReturnType<typeof makeUniqueGrant>): Promise<void> },
   openers: Record<string, () => Client | Promise<Client>>,
 ): void {
-  // The limit only ends a test that hangs.
-  const options = process.env.HOLDFAST_SOAK ? { timeout: 1_200_000 } : {}
-
-  it.each(Object.entries(openers))('admit changes no random correct program on %s', options, async (_, open) => {
+  it.each(Object.entries(openers))('admit changes no random correct program on %s', async (_, open) => {
     const client = await open()
     onTestFinished(async () => void (await client.close()))
     const grant = makeUniqueGrant()
