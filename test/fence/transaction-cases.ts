@@ -3,6 +3,7 @@ import { expect, it } from 'vitest'
 import { StaleTokenError } from '../../src/core/errors.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { waitUntil } from '../servers/waiting.js'
+import { defineFencedCacheTest } from './cache-cases.js'
 
 export type Query = (sql: string) => Promise<unknown>
 
@@ -46,6 +47,16 @@ export function defineFenceTransactionTests(target: () => FenceTransactionTarget
 
     expect(await write(grant, 'mine')).toBe('mine')
     expect(await target().valueOf(grant.key)).toBe('mine')
+  })
+
+  defineFencedCacheTest(async () => {
+    const grant = makeGrant(uniqueKey(), 1)
+    await write(grant, 'old')
+    const updateSql = `update register set value = 'new' where name = '${grant.key}'`
+    return {
+      load: () => target().valueOf(grant.key),
+      transaction: (work) => target().transaction(grant, (query) => work(() => query(updateSql))),
+    }
   })
 
   it('an old holder is rejected before its function runs', async () => {

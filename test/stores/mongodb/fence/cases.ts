@@ -10,6 +10,7 @@ import { deferred } from '../../../../src/core/deferred.js'
 import { StaleTokenError } from '../../../../src/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
+import { defineFencedCacheTest } from '../../../fence/cache-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { failCommand, type MongodbFixture, makeGrant, stringIdCollection, uniqueName } from '../harness.js'
 
@@ -35,6 +36,16 @@ export function defineFenceTests(fixture: MongodbFixture): void {
         return work(session)
       }),
   }
+
+  defineFencedCacheTest(async () => {
+    const grant = makeGrant(uniqueName(), 1)
+    await registers().insertOne({ _id: grant.key, value: 'old' })
+    return {
+      load: () => readValue(grant.key),
+      transaction: (work) =>
+        FENCE_METHODS.transaction(grant, (session) => work(() => setValue(grant.key, 'new', session))),
+    }
+  })
 
   it("concurrent fenced transactions all commit, although the fence's collection does not exist yet", async () => {
     const fence = mongodbFence(fixture.db, { collection: uniqueName() })
