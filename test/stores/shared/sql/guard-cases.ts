@@ -287,9 +287,12 @@ export function defineGuardTests(engine: 'postgres' | 'mysql', subject: LateStat
             async () => (await subject.queryRows('select from pg_locks where not granted')).length > 0,
           )
 
-    it('take turns, so that the second sees the write of the first', async () => {
+    it.each([
+      ['its grant', (grant: Grant) => grant],
+      ['a copy of its grant', (grant: Grant) => ({ ...grant })],
+    ])('take turns if each passes %s, so that the second sees the write of the first', async (_, pass) => {
       const id = uniqueName()
-      const [firstGrant, secondGrant] = await adoptTwice()
+      const [firstGrant, secondGrant] = (await adoptTwice()).map(pass)
       const firstAdmitted = deferred()
       const second = firstAdmitted.promise.then(() => runFenced(() => hasNote(id), secondGrant))
 
