@@ -1,42 +1,29 @@
-// The journal lends a pg connection to the application's callback, inside a transaction. If the callback sends its own
-// `begin`, `commit` or `rollback`, its later writes can run outside that transaction. So can those of `fence.transaction`,
-// whose guard sees only the first statement in a string. This file only warns. Rejecting the later statements would be
-// worse, because the first half of the writes is already committed.
-//
-// The warning relies on the server's notices, so `client_min_messages = error` hides it. It also misses a `commit` that
-// is followed by `begin` or by an error, unless the callback sent its own `begin` first.
-import { systemClock } from '../../../core/clock.js'
-import { warn } from '../../../core/warnings.js'
+// Keeps a journal's callback from ending the journal's transaction on pg. Unlike the function of `fence.transaction`,
+// the callback gets the connection itself: it may remember which connections it has set up, and a statement that it did
+// not await must still be sent. So the guard replaces the connection's `query` for the length of the transaction.
+import { BoundaryGuard } from '../../shared/sql/guard/boundaries.js'
+import { override } from '../../shared/sql/guard/override.js'
+import { sqlOf } from '../../shared/sql/guard/statements.js'
 
-/** The SQLSTATEs of the server's notices for a `begin` inside a transaction, and for a `commit` outside of one. */
-const MISPLACED_COMMAND_CODES: readonly unknown[] = ['25001', '25P01']
-
-/** A wrapper of a connection may have no `off`. */
-interface NoticeEmitter {
-  on(event: 'notice', listener: typeof onNotice): unknown
-  off?(event: 'notice', listener: typeof onNotice): unknown
+export interface InnerTransactionGuard {
+  checkMayCommit(): void
+  /** Call this right before the commit or rollback, so that no statement of the callback can come in between. */
+  remove(): void
 }
 
-/** Listens while `run` is pending, which costs no round trip. */
-export async function withInnerTransactionWarning<T>(connection: object, run: () => Promise<T>): Promise<T> {
-  const emitter = connection as NoticeEmitter
-  if (emitter.off === undefined) return run()
+export function guardInnerTransactions(connection: object): InnerTransactionGuard {
+  const guard = new BoundaryGuard('postgres')
+  // The replacement stays in place if something else, such as the guard of `admit`, has wrapped it.
+  let isRemoved = false
+  const restore = override(connection, 'query', (query, args) =>
+    isRemoved ? query(...args) : guard.send(sqlOf(args[0]), args, query, query),
+  )
 
-  emitter.on('notice', onNotice)
-  try {
-    return await run()
-  } finally {
-    emitter.off('notice', onNotice)
+  return {
+    checkMayCommit: () => guard.checkMayCommit(),
+    remove() {
+      if (!isRemoved) restore()
+      isRemoved = true
+    },
   }
-}
-
-function onNotice({ code }: { readonly code?: string }): void {
-  if (!MISPLACED_COMMAND_CODES.includes(code)) return
-  warn(systemClock, {
-    code: 'HOLDFAST_UNGUARDED_TRANSACTION',
-    key: 'inner transaction',
-    summary:
-      'a function of fence.transaction or postgresJournal sent its own begin, commit or rollback. After such a commit or rollback, writes have no fence, and the journal can lose or repeat values',
-    nextStep: "Use a savepoint instead, and do not call an ORM's transaction method on tx",
-  })
 }

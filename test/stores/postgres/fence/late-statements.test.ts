@@ -15,7 +15,7 @@ import {
   postgresRecords,
   postgresStore,
 } from '../../../../src/stores/postgres/index.js'
-import { BRANCH_FAILURE, spyOnWarnings } from '../../shared/sql/callback-cases.js'
+import { BRANCH_FAILURE } from '../../shared/sql/callback-cases.js'
 import { defineGuardTests } from '../../shared/sql/guard-cases.js'
 import {
   defineLateStatementTests,
@@ -206,26 +206,12 @@ it.each<[string, (tx: pg.PoolClient, fail: (error: unknown) => void) => unknown]
   await expect(new Promise((_, reject) => send(endedTx, reject))).rejects.toThrow('the fenced transaction has ended')
 })
 
-it('with pg, a commit behind another statement in one string causes a warning', async () => {
-  const warn = spyOnWarnings()
-
-  await fence.transaction(fixture.createPool(), makeUniqueGrant(), (tx) => tx.query('select 1; commit'))
-
-  expect(warn.mock.lastCall?.[1].nextStep).toContain('savepoint')
-})
-
-it('with pg, savepoints, other notices, a failed commit and a commit outside the fence cause no warning', async () => {
+it('with pg, a failed commit rejects with its own error', async () => {
   const pool = fixture.createPool({ max: 1 })
-  const warn = spyOnWarnings()
   const runFenced = (sql: string) => fence.transaction(pool, makeUniqueGrant(), (tx) => tx.query(sql))
-
-  // The deferred constraint makes the commit fail, and `drop table if exists` makes the server send a notice.
   await runFenced('create table deferred (id int unique deferrable initially deferred)')
-  await expect(runFenced('insert into deferred values (1), (1)')).rejects.toThrow('duplicate key')
-  await runFenced('savepoint a; rollback to savepoint a; drop table if exists absent')
-  await pool.query('commit')
 
-  expect(warn).not.toHaveBeenCalled()
+  await expect(runFenced('insert into deferred values (1), (1)')).rejects.toThrow('duplicate key')
 })
 
 it('with pg, a failed fence.transaction keeps its connection in the pool', async () => {

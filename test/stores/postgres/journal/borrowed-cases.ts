@@ -5,10 +5,9 @@ import type pg from 'pg'
 import { expect, it } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { deferred } from '../../../../src/core/deferred.js'
-import { postgresJournal } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { postgresFence, postgresJournal } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { uniqueName } from '../harness.js'
+import { makeGrant, uniqueName } from '../harness.js'
 
 /** `insertSql` stores the value of this call. `callNumber` counts from 1. */
 type Save = (tx: pg.PoolClient, insertSql: string, callNumber: number) => Promise<unknown>
@@ -100,25 +99,36 @@ export function defineBorrowedClientTests(createPool: () => pg.Pool): void {
     expect(noticeCodes).not.toContain('25001') // a BEGIN inside a transaction
   })
 
-  it('a save works on a wrapped connection without an off method, and leaves no listener on it', async () => {
-    const pool = createPool().on('connect', (client) => Object.assign(client, { off: undefined }))
-    const clients = new Set<pg.PoolClient>()
-
-    await saveTwoValues(pool, async (tx) => clients.add(tx))
-
-    expect([...clients].map((client) => client.listenerCount('notice'))).toEqual([0])
-  })
-
-  it('a save that sends its own commit and then fails loses its value, and causes a warning', async () => {
-    const warnings = captureWarnings()
+  it('a save that fails after its own begin and commit stores its value once', async () => {
     const save: Save = async (tx, insertSql, callNumber) => {
-      // This commits the journal's transaction, which has already deleted the entry.
-      await tx.query('begin; commit')
+      for (const sql of ['begin', insertSql, 'commit']) await tx.query(sql)
       await failIfFirstCall(callNumber)
-      await tx.query(insertSql)
     }
 
-    expect(await saveTwoValues(createPool(), save)).toEqual([2])
-    expect(warnings).toContainEqual(expect.stringMatching(/^HOLDFAST_UNGUARDED_TRANSACTION: .*postgresJournal/))
+    expect(await saveTwoValues(createPool(), save)).toEqual([1, 2])
+  })
+
+  it('a save that rolls back its own transaction undoes only the writes in it', async () => {
+    const save: Save = async (tx, insertSql) => {
+      for (const sql of [insertSql, 'begin', insertSql, 'rollback']) await tx.query(sql)
+    }
+
+    expect(await saveTwoValues(createPool(), save)).toEqual([1, 2])
+  })
+
+  it('a save that calls admit commits, although both guards replace the query method', async () => {
+    const [pool, fence] = [createPool(), postgresFence({ table: uniqueName('fence') })]
+    await fence.install(pool)
+    const save: Save = (tx, insertSql) => fence.admit(tx, makeGrant('saves', 'a')).then(() => tx.query(insertSql))
+
+    expect(await saveTwoValues(pool, save)).toEqual([1, 2])
+  })
+
+  it('a save leaves no replaced query method on its connection', async () => {
+    const clients = new Set<pg.PoolClient>()
+
+    await saveTwoValues(createPool(), async (tx) => clients.add(tx))
+
+    expect([...clients].map((client) => Object.hasOwn(client, 'query'))).toEqual([false])
   })
 }

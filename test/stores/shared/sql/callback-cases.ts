@@ -1,8 +1,7 @@
 // Some callbacks, such as that of `fence.transaction`, borrow a connection from Holdfast. These tests use it too late,
 // or end its transaction early, and compare the result with `CALLBACK_OUTCOMES` in late-table.ts.
 import { promisify } from 'node:util'
-import { expect, it, type MockInstance, onTestFinished, vi } from 'vitest'
-import * as warnings from '../../../../src/core/warnings.js'
+import { expect, it } from 'vitest'
 import { CALLBACK_OUTCOMES, type CallbackScenario } from './late-table.js'
 import { insertNoteSql, uniqueName } from './lock-waits.js'
 
@@ -112,6 +111,8 @@ const SCENARIOS: Record<CallbackScenario, Scenario> = {
   'an inner commit between two writes': sendBetweenTwoWrites('commit'),
   'an uppercase COMMIT between two writes': sendBetweenTwoWrites('COMMIT'),
   'a commit and a begin between two writes': sendBetweenTwoWrites('commit', 'begin'),
+  'a commit between two writes in one string': (runCallback, firstInsert, secondInsert) =>
+    runCallback((tx) => tx.send(`${firstInsert}; commit; ${secondInsert}`)),
   'a failure after an inner transaction': (runCallback, sql) =>
     runCallback((tx) => andThen(sendInOrder(tx, ['begin', sql, 'commit']), failCallback)),
   'a caught error of an inner rollback': (runCallback, sql) =>
@@ -132,7 +133,6 @@ export function defineCallbackTests(
     it(`${name}, ${scenario}: ${expectedOutcome}`, async () => {
       const firstId = uniqueName()
       const secondId = uniqueName()
-      const warn = spyOnWarnings()
       const runCallback = async (work: (tx: Connection) => unknown) => borrow((tx) => work(wrapConnection(tx)))
 
       const [{ status }] = await Promise.allSettled([
@@ -141,15 +141,7 @@ export function defineCallbackTests(
 
       const settlement = status === 'rejected' ? 'rejects' : 'resolves'
       const storedRows = Number(await hasNote(firstId)) + Number(await hasNote(secondId))
-      const hasWarned = warn.mock.calls.some(([, { code }]) => code === 'HOLDFAST_UNGUARDED_TRANSACTION')
-      expect(`${settlement}, stores ${storedRows}${hasWarned ? ', warns' : ''}`).toBe(expectedOutcome)
+      expect(`${settlement}, stores ${storedRows}`).toBe(expectedOutcome)
     })
   }
-}
-
-/** Records every warning, including repeats that the library would only count. */
-export function spyOnWarnings(): MockInstance<typeof warnings.warn> {
-  const spy = vi.spyOn(warnings, 'warn').mockImplementation(() => {})
-  onTestFinished(() => spy.mockRestore())
-  return spy
 }

@@ -35,6 +35,7 @@ export type CallbackScenario =
   | 'an inner commit between two writes'
   | 'an uppercase COMMIT between two writes'
   | 'a commit and a begin between two writes'
+  | 'a commit between two writes in one string'
   | 'a failure after an inner transaction'
   | 'a caught error of an inner rollback'
   | 'a returned array of two writes'
@@ -44,15 +45,14 @@ export type CallbackScenario =
  * What the caller sees, and how many rows are stored. The caller of a late statement is the branch that sends it. A
  * scenario that does not apply to a driver is left out.
  */
-export type CallbackOutcomes = Partial<
-  Record<CallbackScenario, `${'resolves' | 'rejects'}, stores ${number}${'' | ', warns'}`>
->
+export type CallbackOutcomes = Partial<Record<CallbackScenario, `${'resolves' | 'rejects'}, stores ${number}`>>
 
-/** `fence.transaction` does not let its function end the transaction. */
+/** Neither `fence.transaction` nor the journal lets its function end the transaction. */
 const REFUSED_BOUNDARIES: CallbackOutcomes = {
   'an inner commit between two writes': 'rejects, stores 0',
   'an uppercase COMMIT between two writes': 'rejects, stores 0',
   'a commit and a begin between two writes': 'rejects, stores 0',
+  'a commit between two writes in one string': 'rejects, stores 0',
   'a failure after an inner transaction': 'rejects, stores 0',
   'a caught error of an inner rollback': 'rejects, stores 0',
 }
@@ -73,11 +73,6 @@ const PG_JOURNAL: CallbackOutcomes = {
   ...PG,
   'a statement after the commit': 'resolves, stores 1',
   'a prepared statement after the commit': 'resolves, stores 1',
-  'an inner commit between two writes': 'resolves, stores 2, warns',
-  'an uppercase COMMIT between two writes': 'resolves, stores 2, warns',
-  'a commit and a begin between two writes': 'resolves, stores 2',
-  'a failure after an inner transaction': 'rejects, stores 1, warns',
-  'a caught error of an inner rollback': 'resolves, stores 0, warns',
 }
 
 const POSTGRES_JS: CallbackOutcomes = {
@@ -85,8 +80,7 @@ const POSTGRES_JS: CallbackOutcomes = {
   'a statement after the commit': 'rejects, stores 0',
   'a prepared statement after the rollback': 'rejects, stores 0',
   'a prepared statement after the commit': 'rejects, stores 0',
-  'an inner commit between two writes': 'resolves, stores 2',
-  'a failure after an inner transaction': 'rejects, stores 1',
+  ...REFUSED_BOUNDARIES,
   'a returned array of two writes': 'resolves, stores 2',
   'a returned array with a failing statement': 'rejects, stores 0',
 }
@@ -94,8 +88,8 @@ const POSTGRES_JS: CallbackOutcomes = {
 /** The outcomes for each callback. docs/reference/fences.md explains each one that stores a write without the fence. */
 export const CALLBACK_OUTCOMES: Readonly<Record<string, CallbackOutcomes>> = {
   'fence.transaction on pg': PG,
-  'fence.transaction on postgres.js 3': { ...POSTGRES_JS, ...REFUSED_BOUNDARIES },
-  'fence.transaction on postgres.js 4': { ...POSTGRES_JS, ...REFUSED_BOUNDARIES },
+  'fence.transaction on postgres.js 3': POSTGRES_JS,
+  'fence.transaction on postgres.js 4': POSTGRES_JS,
   "the journal's save on pg": PG_JOURNAL,
   "the journal's save on postgres.js": POSTGRES_JS,
   "the journal's delete on pg": PG_JOURNAL,
