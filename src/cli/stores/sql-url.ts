@@ -1,7 +1,14 @@
 // Parses the parts that the URLs of Postgres and MySQL have in common.
+import { isTlsParameter, parametersOf, type TlsQuery } from '../../tls/parameters.js'
 import { usageError } from '../exit.js'
-import { MODE_PARAMETERS, TLS_PARAMETERS } from './sql-tls.js'
-import { omitUndefined, parseServerUrl, readIntegerParameter, type ServerUrl, type ServerUrlRules } from './url.js'
+import {
+  omitUndefined,
+  parameterError,
+  parseServerUrl,
+  readIntegerParameter,
+  type ServerUrl,
+  type ServerUrlRules,
+} from './url.js'
 import type { UnknownParameterRules } from './url-warnings.js'
 
 /** The settings of Prisma's pool. */
@@ -14,7 +21,10 @@ const PRISMA_POOL = [
   'max_idle_connection_lifetime',
 ]
 
-interface SqlUrl extends ServerUrl {
+/** The spellings that an error suggests. */
+const USUAL_TLS_PARAMETERS = ['sslmode', 'sslrootcert', 'sslcert', 'sslkey']
+
+interface SqlUrl extends ServerUrl, TlsQuery {
   readonly database: string | undefined
   readonly retention: { readonly retentionMs?: number; readonly endedRetentionMs?: number }
   /** The error for a path that is not the name of one database. */
@@ -24,16 +34,12 @@ interface SqlUrl extends ServerUrl {
 /** `rules` has the parameters that only this database accepts. */
 export function parseSqlUrl(url: string, rules: ServerUrlRules & { readonly foreign: UnknownParameterRules }): SqlUrl {
   const sharedGuarded = ['sslmode', 'retentionMs', 'endedRetentionMs']
-  // Beside a mode that the CLI reads, another driver's `useSSL=true` leaves no doubt.
-  const setsTlsMode = MODE_PARAMETERS.some((name) => new RegExp(`[?&]${name}=`).test(url))
-  const { tls, ...foreignRules } = rules.foreign
+  const tlsParameters = [...USUAL_TLS_PARAMETERS, ...[...parametersOf(url).keys()].filter(isTlsParameter)]
   const parsed = parseServerUrl(url, {
     ...rules,
     hostMayBeMissing: true,
-    parameters: [...new Set([...rules.parameters, ...sharedGuarded, 'user', 'password', ...TLS_PARAMETERS])],
+    parameters: [...new Set([...rules.parameters, ...sharedGuarded, 'user', 'password', ...tlsParameters])],
     foreign: {
-      ...foreignRules,
-      ...(!setsTlsMode && tls !== undefined && { tls }),
       ignored: [...rules.foreign.ignored, ...PRISMA_POOL],
       guarded: [...rules.foreign.guarded, ...sharedGuarded],
     },
@@ -44,6 +50,7 @@ export function parseSqlUrl(url: string, rules: ServerUrlRules & { readonly fore
   if (path.length > 1) throw wrongPath()
   return {
     ...parsed,
+    invalid: (name, rule) => parameterError(scheme, name, rule),
     user: query.user ?? parsed.user,
     password: query.password ?? parsed.password,
     database: path[0] || undefined,

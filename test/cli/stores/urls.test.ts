@@ -7,7 +7,6 @@ import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { parsePostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { parseQuorumUrl } from '../../../src/cli/stores/quorum/open.js'
 import { parseRedisUrl } from '../../../src/cli/stores/redis/open.js'
-import { captureWarnings } from '../../core/capture-warnings.js'
 import { createWorkspace } from '../harness.js'
 
 const singleServer = (host: string, port = 6_379) => ({ is: 'server', host: { host, port } })
@@ -210,17 +209,12 @@ describe('an invalid store URL', () => {
   })
 })
 
-it.each<[string, (url: string) => unknown, string]>([
-  ['mysql://db/a?tls=true', parseMysqlUrl, 'ignores the parameter "tls" .* sslmode=VERIFY_IDENTITY'],
-  ['mysql://db/a?useSSL=true', parseMysqlUrl, 'ignores the parameter "useSSL" .* sslmode=VERIFY_IDENTITY'],
-  ['postgres://db/a?requireSSL=true', parsePostgresUrl, 'ignores the parameter "requireSSL" .* sslmode=verify-full'],
-])('%s would connect without TLS, so an error names the parameter that works', (url, parse, pattern) => {
-  expect(() => parse(url)).toThrow(new RegExp(pattern))
+it("another client's switch turns on TLS", () => {
+  expect(parseMysqlUrl('mysql://db/a?tls=true').config.ssl).toMatchObject({ rejectUnauthorized: true })
+  expect(parsePostgresUrl('postgres://db/a?requireSSL=true').target.tls).toMatchObject({ mode: 'require' })
 })
 
 it.each(['useSSL=false', 'useSSL=true&sslMode=REQUIRED'])('%s leaves no doubt about TLS, and is accepted', (query) => {
-  captureWarnings()
-
   expect(parseMysqlUrl(`mysql://db/a?${query}`).config.ssl !== undefined).toBe(query.includes('REQUIRED'))
 })
 
