@@ -206,7 +206,7 @@ export class PgBouncer {
     })
   }
 
-  static async start(server: PostgresServer, poolSize = 5): Promise<PgBouncer> {
+  static async start(server: PostgresServer, poolSize = 5, settings: readonly string[] = []): Promise<PgBouncer> {
     const bouncer = new PgBouncer(await freePort())
     const configFile = join(bouncer.folder, 'pgbouncer.ini')
     const lines = [
@@ -220,6 +220,7 @@ export class PgBouncer {
       `default_pool_size = ${poolSize}`,
       'max_client_conn = 500',
       'unix_socket_dir =',
+      ...settings,
     ]
     writeFileSync(configFile, `${lines.join('\n')}\n`)
 
