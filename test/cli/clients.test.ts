@@ -37,7 +37,7 @@ function installFakePackage(
 
 describe('importClient', () => {
   /** Searches the folder `project` and then `beside`, which holds the CLI. Returns "PACKAGE of FOLDER". */
-  const findClient = async (workspace: Workspace, ...names: ('pg' | 'postgres')[]) => {
+  const findClient = async (workspace: Workspace, ...names: ('pg' | 'postgres' | '@kubernetes/client-node')[]) => {
     const searchPaths = ['project/package.json', 'beside/cli.js'].map(
       (file) => pathToFileURL(workspace.file(file)).href,
     )
@@ -86,6 +86,15 @@ describe('importClient', () => {
     installFakePackage(workspace, 'beside', 'pg', { type: 'module', main: 'index.js' })
 
     expect(await findClient(workspace, 'pg')).toBe('pg of beside')
+  })
+
+  it('advises version 1.4 if the Kubernetes client fails to load, as version 2 does on Node 20', async () => {
+    const workspace = createWorkspace()
+    const name = '@kubernetes/client-node'
+    installFakePackage(workspace, 'project', name, { type: 'module', main: 'index.js' })
+    writeFileWithParents(workspace.file(`project/node_modules/${name}/index.js`), `throw new Error('needs Node 22')`)
+
+    await expect(findClient(workspace, name)).rejects.toThrow(`needs Node 22; run npm install ${name}@1.4`)
   })
 
   it('reports a client that fails to load, unless another client is installed', async () => {
