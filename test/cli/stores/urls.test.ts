@@ -1,5 +1,5 @@
 // How the CLI parses Redis and quorum URLs, its errors for invalid ones, which never contain a password, and its
-// handling of other drivers' TLS parameters.
+// handling of other drivers' parameters.
 import { describe, expect, it } from 'vitest'
 import { CliError } from '../../../src/cli/exit.js'
 import { openStoreUrl } from '../../../src/cli/stores/index.js'
@@ -207,6 +207,23 @@ describe('an invalid store URL', () => {
     expect(error).toMatchObject({ exitCode: 64, message: expect.stringMatching(message) })
     expect((error as Error).message).not.toMatch(/secret|sec%|hidden/)
   })
+})
+
+it.each<[string, (url: string) => unknown, string]>([
+  ['postgres://me:secret@db/postgres?database=shop', parsePostgresUrl, 'database'],
+  ['postgres://db?database=shop', parsePostgresUrl, 'database'],
+  ['mysql://db/shop?host=other', parseMysqlUrl, 'host'],
+  ['mysql://db/shop?port=3307', parseMysqlUrl, 'port'],
+  ['redis://db?port=6380', parseRedisUrl, 'port'],
+  ['redis://?host=db', parseRedisUrl, 'host'],
+])('%s is refused, because a driver could follow it to other locks', (url, parse, name) => {
+  expect(() => parse(url)).toThrow(`has the parameter ${name}, which some drivers follow`)
+})
+
+it('a parameter that repeats the address or the database is accepted', () => {
+  expect(parsePostgresUrl('postgres://db/shop?database=shop').target.login.database).toBe('shop')
+  expect(parseMysqlUrl('mysql://db/shop?host=db&port=3306').config.host).toBe('db')
+  expect(parseRedisUrl('redis://db:6380?port=6380').shown).toBe('redis://db:6380/0')
 })
 
 it("another client's switch turns on TLS", () => {
