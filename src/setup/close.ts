@@ -1,7 +1,7 @@
 // Builds a `close` function that runs all its steps, in order, and only once.
 import type { Holdfast } from './types.js'
 
-export type CloseStep = () => unknown
+type CloseStep = () => unknown
 
 export function closeInOrder(steps: readonly CloseStep[]): Pick<Holdfast, 'close' | typeof Symbol.asyncDispose> {
   async function runSteps(): Promise<void> {

@@ -3,9 +3,10 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { type CacheOptions, createCache } from '../../src/cache/index.js'
+import { createCache } from '../../src/cache/index.js'
 import { deferred } from '../../src/core/deferred.js'
 import { once } from '../../src/idempotency/index.js'
+import { createLeases } from '../../src/index.js'
 import { redisCache, redisHoldfast } from '../../src/setup/index.js'
 import { redisCacheStore, redisRecords, redisStore } from '../../src/stores/redis/index.js'
 import { RedisServer, redisCli } from '../servers/redis.js'
@@ -47,11 +48,37 @@ describe('redisHoldfast', () => {
     const refusing = closeAfterTest(redisHoldfast(connectToEvicting, { leases: PATIENT }))
     const allowing = closeAfterTest(redisHoldfast(connectToEvicting, { leases: PATIENT, allowEviction: true }))
 
-    await expect(refusing.leases.hold('report', () => 'held')).rejects.toThrow('allowEviction')
+    await expect(refusing.leases.hold('report', () => 'held')).rejects.toThrow(/Postgres or MySQL.*allowEviction/)
     await expect(pay(refusing.records)).rejects.toThrow('allowEviction')
 
     expect(await allowing.leases.hold('report', () => 'held')).toBe('held')
     expect(await pay(allowing.records)).toBe('paid')
+  })
+
+  it('with prefix, it shares its locks and records with constructors that have those prefixes', async () => {
+    const prefix = { leases: 'shop:locks:', records: 'shop:records:' }
+    const store = redisStore(openClient(), { prefix: prefix.leases })
+    const lease = await closeAfterTest(createLeases({ store, ...PATIENT })).acquire('prefixed')
+    onTestFinished(async () => void (await lease.release()))
+    await once(redisRecords(openClient(), { prefix: prefix.records }), { key: 'pay', ...ANY_REQUEST }, () => 'first')
+
+    const { leases, records } = closeAfterTest(redisHoldfast(connect, { prefix, leases: PATIENT }))
+
+    expect(await leases.tryHold('prefixed', () => {})).toMatchObject({ held: false })
+    expect(await pay(records)).toBe('first')
+  })
+
+  it.each([['shop:'], [null], [{ leases: 'shop:' }], [{ leases: 'shop:', records: 'shop:' }]])(
+    'it rejects the prefix %o, which does not keep locks and records apart',
+    (prefix) => {
+      expect(() => redisHoldfast(connect, { prefix } as never)).toThrow('two different prefixes')
+    },
+  )
+
+  it("it rejects a prefix for the cache, which is redisCache's option", () => {
+    const prefix = { leases: 'a:', records: 'b:', cache: 'c:' }
+
+    expect(() => redisHoldfast(connect, { prefix })).toThrow('cache is not an option')
   })
 
   it('with replicas, neither a lock nor a record is granted by a server that has none', async () => {
@@ -96,7 +123,7 @@ it.each([
 })
 
 describe('redisCache', () => {
-  const open = (url: string, options: Omit<CacheOptions, 'store'> = {}) =>
+  const open = (url: string, options: Parameters<typeof redisCache>[1] = {}) =>
     closeAfterTest(redisCache(() => new Redis(url), { onEvent() {}, ...options }))
 
   /** A cache falls back to its loader while Redis is slow, so this repeats the read until it hits. */
@@ -133,6 +160,34 @@ describe('redisCache', () => {
 
     expect(await transactions.run({}, () => balances.get(1, () => 'uncommitted'))).toBe('uncommitted')
     expect(await balances.get(1, () => 'Ada')).toBe('Ada')
+  })
+
+  it('with prefix, its entries have that prefix', async () => {
+    const users = open(redisUrlOf(server), { prefix: 'shop:cache:' }).namespace<number, string>('prefixed')
+
+    await waitUntilCached((load) => users.get(1, load))
+
+    expect(await openClient().keys('shop:cache:*prefixed*')).not.toEqual([])
+    expect(await openClient().keys('holdfast:cache:*prefixed*')).toEqual([])
+  })
+
+  it("'strong' writes refuse a server that can evict their locks, unless allowEviction is set", async () => {
+    const evicting = await RedisServer.start('--maxmemory', '100mb', '--maxmemory-policy', 'allkeys-lru')
+    onTestFinished(() => evicting.stop())
+    const update = (allowEviction: boolean) =>
+      open(redisUrlOf(evicting), { allowEviction, storeTimeoutMs: PATIENT.callTimeoutMs })
+        .namespace('prices', { consistency: 'strong' })
+        .update(1, () => 'written')
+
+    await expect(update(false)).rejects.toThrow('allowEviction: true to redisCache ')
+    expect(await update(true)).toBe('written')
+  })
+
+  it('the error for an unknown option offers its own options, and not store', async () => {
+    const { message } = await errorOf(() => redisCache(connect, { unknown: 1 } as never))
+
+    expect(message).toContain('allowEviction')
+    expect(message).not.toMatch(/\bstore\b/)
   })
 
   it('it rejects a store among its options', () => {

@@ -3,12 +3,13 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../src/cache/index.js'
 import { once } from '../../src/idempotency/index.js'
 import type { Grant } from '../../src/index.js'
-import type { Holdfast, HoldfastOptions } from '../../src/setup/index.js'
+import type { Holdfast, PostgresHoldfastOptions } from '../../src/setup/index.js'
+import { waitUntil } from '../servers/waiting.js'
 import { makeUniqueGrant } from '../stores/shared/sql/lock-waits.js'
 import { loadOrms } from '../stores/shared/sql/opened-orm.js'
 import { ANY_REQUEST, closeAfterTest, errorOf, PATIENT } from './cases.js'
 
-interface Connection {
+export interface Connection {
   query(sql: string): Promise<unknown>
   release(): void
 }
@@ -26,7 +27,7 @@ export interface SqlSubject {
   /** Its database has the table `notes (id)`. */
   url(): string
   /** `place` is the schema or database of Holdfast's tables. The application's pool has one connection. */
-  setUp(url: string, place: string, options: HoldfastOptions & { migrate?: boolean }): SqlHoldfast
+  setUp(url: string, place: string, options: Omit<PostgresHoldfastOptions, 'schema' | 'listen'>): SqlHoldfast
   connect(pool: SqlHoldfast['pool']): Promise<Connection>
   /** Runs a statement as an administrator, and returns its rows. */
   query(sql: string): Promise<unknown[]>
@@ -144,6 +145,54 @@ export function sqlSetupCases(subject: SqlSubject): void {
       await useEveryPart(open(place))
 
       expect(await useEveryPart(restricted)).toBe('done')
+    })
+  })
+
+  describe("the fence's options", () => {
+    /** Returns a connection whose open transaction has been admitted. */
+    async function beginFenced({ pool, fence }: SqlHoldfast, grant: Grant): Promise<Connection> {
+      const tx = await subject.connect(pool)
+      await tx.query('begin')
+      await fence.admit(tx as never, grant)
+      return tx
+    }
+
+    it("with concurrent, one holder's transaction commits while another is open", async () => {
+      const place = uniqueName()
+      const [first, second] = [
+        open(place, { fence: { concurrent: true } }),
+        open(place, { fence: { concurrent: true } }),
+      ]
+      const grant = makeUniqueGrant()
+      await admit(first, grant)
+      const tx = await beginFenced(first, grant)
+
+      await admit(second, grant)
+
+      await expect(tx.query('commit').finally(() => tx.release())).resolves.toBeDefined()
+    })
+
+    it('onEvent learns that a stalled holder blocks the next one', async () => {
+      const place = uniqueName()
+      const events: { type: string }[] = []
+      const next = open(place, { fence: { onEvent: (event: { type: string }) => void events.push(event) } })
+      const grant = makeUniqueGrant()
+      const stalled = await beginFenced(open(place), grant)
+
+      const admitting = admit(next, { ...grant, token: grant.token + 1 })
+      await waitUntil('the fence reports the wait', () => events.length > 0)
+      await stalled.query('rollback').catch(() => {})
+      stalled.release()
+      await admitting
+
+      expect(events[0]?.type).toBe('fence-blocked')
+    })
+
+    it.each([
+      [{ table: 'other' }, 'table'],
+      [true, 'fence'],
+    ])('the setup call rejects the fence option %o', async (fence, option) => {
+      expect(await errorOf(() => open(uniqueName(), { fence }))).toMatchObject({ code: 'INVALID_ARGUMENT', option })
     })
   })
 
