@@ -6,7 +6,15 @@ import pg from 'pg'
 import { describe, expect, it } from 'vitest'
 import type { ServerProxy } from '../servers/address.js'
 import { waitUntil } from '../servers/waiting.js'
-import { type EventName, type Feature, type LogLine, nowMs, type Scenario, type StoreKind } from './feature.js'
+import {
+  type EventName,
+  type Feature,
+  type LogLine,
+  nowMs,
+  type Scenario,
+  type StoreKind,
+  usesSetupCall,
+} from './feature.js'
 import { AppProcess, type ProcessSettings, WAIT_TIMEOUT_MS } from './process.js'
 import { type Server, type Servers, startServers } from './servers.js'
 
@@ -104,21 +112,39 @@ export function defineFeatureEventTests(feature: string, ...args: Parameters<typ
   if (features.length > 0) defineTestPerStore(...args, features)
 }
 
+/** Like `defineEventTests`, but the application reaches Postgres through PgBouncer, and runs only the named features. */
+export function definePooledEventTest(
+  names: readonly string[],
+  event: EventName,
+  title: string,
+  runEvent: (deployment: Deployment) => Promise<void>,
+): void {
+  const features = FEATURES.filter(([name]) => names.includes(name))
+  if (features.length > 0) defineTest({ event, store: 'postgres', isPooled: true }, title, runEvent, features)
+}
+
 function defineTestPerStore(
   ...[event, title, stores, runEvent, features]: [...Parameters<typeof defineEventTests>, typeof FEATURES]
 ): void {
-  for (const store of stores) {
-    it(`on ${store}, ${title}`, { concurrent: true, timeout: 4 * WAIT_TIMEOUT_MS }, async () => {
-      const deployment = new Deployment({ event, store }, await startServers({ event, store }), features)
-      try {
-        await deployment.prepare()
-        await runEvent(deployment)
-        await deployment.stopAndVerify()
-      } finally {
-        await deployment.tearDown()
-      }
-    })
-  }
+  for (const store of stores) defineTest({ event, store }, title, runEvent, features)
+}
+
+function defineTest(
+  scenario: Scenario,
+  title: string,
+  runEvent: (deployment: Deployment) => Promise<void>,
+  features: typeof FEATURES,
+): void {
+  it(`on ${scenario.store}, ${title}`, { concurrent: true, timeout: 4 * WAIT_TIMEOUT_MS }, async () => {
+    const deployment = new Deployment(scenario, await startServers(scenario), features)
+    try {
+      await deployment.prepare()
+      await runEvent(deployment)
+      await deployment.stopAndVerify()
+    } finally {
+      await deployment.tearDown()
+    }
+  })
 }
 
 /** The servers and application processes of one test. */
@@ -139,7 +165,7 @@ export class Deployment {
     this.pool = createPool(servers.postgres.url)
     this.#features = features.filter(([, feature]) => feature.runsIn?.(scenario) ?? true)
     this.#serversToStop = [...new Set([servers.postgres, servers.redis, ...servers.members])]
-    if (servers.address !== undefined) this.#serversToStop.push(servers.address)
+    for (const proxy of [servers.address, servers.pooler]) if (proxy !== undefined) this.#serversToStop.push(proxy)
   }
 
   /** The first server of the lease store. */
@@ -181,6 +207,7 @@ export class Deployment {
       name,
       features,
       store: this.scenario.store,
+      usesSetupCall: usesSetupCall(this.scenario),
     })
     this.processes.push(process)
     await process.start(this.servers)

@@ -27,6 +27,10 @@ export type EventName =
 /** The events after which the open connections to the store's server are useless, while new ones work. */
 export const STALE_CONNECTION_EVENTS: readonly EventName[] = ['failover-at-one-address', 'half-open-connections']
 
+/** The events in which the application uses a setup call if its store has one, and otherwise the constructors. */
+export const usesSetupCall = ({ event, store }: Scenario): boolean =>
+  ['server-restart', 'half-open-connections'].includes(event) && ['postgres', 'mysql', 'redis'].includes(store)
+
 /** The events that kill a process in the middle of its work. */
 export const PROCESS_KILL_EVENTS: readonly EventName[] = ['crash-loop', 'hung-work']
 
@@ -52,6 +56,8 @@ export interface LogLine {
 export interface Scenario {
   readonly event: EventName
   readonly store: StoreKind
+  /** Whether the processes reach Postgres through PgBouncer. */
+  readonly isPooled?: boolean
 }
 
 /** The results of a test, from which a feature checks its guarantees. */

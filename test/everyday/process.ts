@@ -48,6 +48,7 @@ export interface LaunchSettings extends ProcessSettings {
   readonly name: string
   readonly store: StoreKind
   readonly features: readonly string[]
+  readonly usesSetupCall: boolean
 }
 
 export class AppProcess {
@@ -67,9 +68,9 @@ export class AppProcess {
     this.settings = settings
   }
 
-  async start({ postgres, redis, members, address }: Servers): Promise<void> {
+  async start({ postgres, redis, members, address, pooler }: Servers): Promise<void> {
     for (const server of new Set([postgres, redis, ...members])) {
-      const { port } = server === members[0] ? (address ?? server) : server
+      const { port } = server === members[0] ? (pooler ?? address ?? server) : server
       this.#proxies.set(server, await tcpProxy({ port }))
     }
     this.settings.injectFault?.(this.proxyTo(members[0] as Server))
@@ -79,6 +80,7 @@ export class AppProcess {
       serverUrl(kind, this.proxyTo(server).port, kind === store ? user : undefined)
     const urls = {
       postgresUrl: proxyUrl('postgres', postgres),
+      directUrl: pooler && postgres.url,
       redisUrl: proxyUrl('redis', redis),
       mount: members[0]?.mount,
       storeUrls: members.map((member) => proxyUrl(store, member)),

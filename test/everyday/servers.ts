@@ -8,7 +8,7 @@ import { KubernetesServer } from '../servers/kubernetes.js'
 import { MongodbServer } from '../servers/mongodb.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
-import { PostgresServer } from '../servers/postgres.js'
+import { PgBouncer, PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { PROCESS_KILL_EVENTS, type Scenario, STALE_CONNECTION_EVENTS, type StoreKind } from './feature.js'
 
@@ -26,6 +26,8 @@ export interface Servers {
   readonly members: readonly Server[]
   /** In some events, the processes reach the first member through this address. */
   readonly address: ServerProxy | undefined
+  /** If this exists, the processes reach Postgres through it, except to listen. */
+  readonly pooler: PgBouncer | undefined
 }
 
 const URL_BUILDERS: Record<StoreKind, (port: number, user?: string) => string> = {
@@ -54,7 +56,8 @@ export async function startServers(scenario: Scenario): Promise<Servers> {
   const address = STALE_CONNECTION_EVENTS.includes(scenario.event)
     ? await ServerProxy.start(members[0] as Server)
     : undefined
-  return { postgres, redis, members, address }
+  const pooler = scenario.isPooled ? await PgBouncer.start(postgres, 20, ['server_login_retry = 1']) : undefined
+  return { postgres, redis, members, address, pooler }
 }
 
 /** Returns undefined for Postgres and Redis, whose leases are on the application's own servers. */

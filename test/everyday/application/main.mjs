@@ -1,12 +1,11 @@
 // The application that the everyday tests run. It runs the named features, and logs each thing that it does as a line
 // of JSON. It has no event listener, so its stderr shows the warnings that a user would see.
 import { setMaxListeners } from 'node:events'
-import { createLeases, shutdownOnSignals } from 'holdfast'
+import { shutdownOnSignals } from 'holdfast'
 import { redisConnection } from 'holdfast/redis'
 import { Redis } from 'ioredis'
-import pg from 'pg'
 import { watchStalls } from './stalls.mjs'
-import { openStore, PG_OPTIONS } from './store.mjs'
+import { openWithConstructors, openWithSetupCall } from './store.mjs'
 
 const settings = JSON.parse(process.argv[2])
 const { name, tenant, ttlMs, clockOffsetMs, isShortLived } = settings
@@ -24,7 +23,6 @@ watchStalls(nowMs, (ms) => console.log(JSON.stringify({ type: 'stalled', atMs: n
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
 
-const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5, ...PG_OPTIONS }).on('error', () => {})
 /** The connection that Holdfast's stores, idempotency records and caches use. */
 const storeRedis = redisConnection(() => new Redis(settings.redisUrl, { lazyConnect: true }))
 /** The application's own client, which its fence uses. It may reconnect, because its writes are idempotent. */
@@ -33,8 +31,9 @@ const redis = new Redis(settings.redisUrl, {
   socketTimeout: 5_000,
   reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message),
 }).on('error', () => {})
-const { store, mysql, mongodb, closeClients } = await openStore(settings, storeRedis)
-const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
+const open = settings.usesSetupCall ? openWithSetupCall : openWithConstructors
+const { closeClients, ...parts } = await open(settings, { holder: name, prefix: `${tenant}/`, ttlMs }, storeRedis)
+const { leases, pool } = parts
 
 /** Each feature exports `run`, which works until `stopping` aborts, and `runOnce` for a short-lived process. */
 async function runFeature(feature, index) {
@@ -42,13 +41,9 @@ async function runFeature(feature, index) {
   const log = (type, fields) => console.log(JSON.stringify({ feature, type, atMs: nowMs(), ...fields }))
   await (isShortLived ? runOnce : run)({
     settings,
-    leases,
-    store,
-    pool,
+    ...parts,
     storeRedis,
     redis,
-    mysql,
-    mongodb,
     log,
     nowMs,
     stopping: stopping.signal,
@@ -83,5 +78,5 @@ process.send('started')
 
 const finished = Promise.all(settings.features.map(runFeature))
   .then(close)
-  .then(() => Promise.all([closeClients(), pool.end(), storeRedis.close(), redis.disconnect()]))
+  .then(() => Promise.all([closeClients(), storeRedis.close(), redis.disconnect()]))
 await finished

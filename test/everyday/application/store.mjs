@@ -1,4 +1,6 @@
-// Opens the application's lease store as the docs advise.
+// Opens the application's lease store and its pool as the docs advise, with a setup call or with the constructors.
+import { createLeases } from 'holdfast'
+import pg from 'pg'
 
 const ignore = () => {}
 
@@ -10,7 +12,7 @@ export const PG_OPTIONS = { query_timeout: 5_000 }
 
 const OPENERS = {
   async postgres([url]) {
-    const pool = new (await import('pg')).default.Pool({ connectionString: url, max: 3 }).on('error', ignore)
+    const pool = new pg.Pool({ connectionString: url, max: 3 }).on('error', ignore)
     return { store: (await import('holdfast/postgres')).postgresStore(pool), closeClients: () => pool.end() }
   },
   async redis(_, { storeRedis }) {
@@ -68,5 +70,34 @@ const OPENERS = {
   },
 }
 
-/** Returns the store, the application's own MySQL or MongoDB client, and a function that closes their clients. */
-export const openStore = ({ store, storeUrls, mount }, storeRedis) => OPENERS[store](storeUrls, { storeRedis, mount })
+const poolOptionsOf = ({ postgresUrl }) => ({ connectionString: postgresUrl, max: 5, ...PG_OPTIONS })
+const openPool = (settings) => new pg.Pool(poolOptionsOf(settings)).on('error', ignore)
+
+/** Returns `leases`, the application's Postgres `pool`, any MySQL or MongoDB client, and a function that closes them. */
+export async function openWithConstructors(settings, clientOptions, storeRedis) {
+  const { storeUrls, mount } = settings
+  const { store, closeClients, ...clients } = await OPENERS[settings.store](storeUrls, { storeRedis, mount })
+  const pool = openPool(settings)
+  const leases = createLeases({ store, ...clientOptions })
+  return { leases, pool, ...clients, closeClients: () => Promise.all([closeClients(), pool.end()]) }
+}
+
+/** Also returns the setup's `records` and `fence`. */
+export async function openWithSetupCall(settings, leases) {
+  const { mysqlHoldfast, postgresHoldfast, redisHoldfast } = await import('holdfast/setup')
+  const [url] = settings.storeUrls
+  if (settings.store === 'postgres') {
+    const options = { schema: 'public', leases, listen: settings.directUrl }
+    const { close, ...parts } = postgresHoldfast(pg, poolOptionsOf(settings), options)
+    return { ...parts, closeClients: close }
+  }
+
+  const { Redis } = await import('ioredis')
+  const holdfast =
+    settings.store === 'mysql'
+      ? mysqlHoldfast((await import('mysql2/promise')).default, url, { leases })
+      : redisHoldfast(() => new Redis(url), { leases })
+  const { close, pool: mysql, ...parts } = holdfast
+  const pool = openPool(settings)
+  return { ...parts, mysql, pool, closeClients: () => Promise.all([close(), pool.end()]) }
+}

@@ -6,14 +6,14 @@ import { postgresFence } from 'holdfast/postgres'
 import { redisFence } from 'holdfast/redis'
 import { repeat } from '../repeat.mjs'
 
-function openFence({ settings, pool, redis, mysql, mongodb }) {
+function openFence({ settings, fence: setupFence, pool, redis, mysql, mongodb }) {
   if (mongodb !== undefined) {
     const fence = mongodbFence(mongodb)
     return { install() {}, write: (grant) => fence.transaction(grant) }
   }
 
   if (settings.store !== 'redis') {
-    const fence = mysql === undefined ? postgresFence() : mysqlFence()
+    const fence = setupFence ?? (mysql === undefined ? postgresFence() : mysqlFence())
     return { install() {}, write: (grant) => fence.transaction(mysql ?? pool, grant) }
   }
 

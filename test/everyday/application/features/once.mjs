@@ -1,5 +1,5 @@
 // All processes try to charge the same payments, one for every 300 ms of the machine's clock. The idempotency records
-// are in Redis or MongoDB if the leases are, and otherwise in the application's database.
+// come from the setup call, or are in Redis or MongoDB if the leases are, and otherwise in the application's database.
 import { once } from 'holdfast/idempotency'
 import { mongodbRecords } from 'holdfast/mongodb'
 import { postgresRecords } from 'holdfast/postgres'
@@ -8,7 +8,8 @@ import { hang, pause, repeat } from '../repeat.mjs'
 
 const PERIOD_MS = 300
 
-function openRecords({ settings, pool, storeRedis, mongodb }) {
+function openRecords({ settings, records, pool, storeRedis, mongodb }) {
+  if (records !== undefined) return records
   if (mongodb !== undefined) return mongodbRecords(mongodb)
   return settings.store === 'redis' ? redisRecords(storeRedis) : postgresRecords(pool)
 }
