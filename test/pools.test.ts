@@ -68,12 +68,7 @@ it('no application pool sets connectionTimeoutMillis, which would also limit the
 })
 
 it('each pool in the docs and the example applications reads DATABASE_URL', () => {
-  // Cloudflare Workers passes each request an `env` object instead of `process.env`.
-  const readsWorkersEnv = ({ location, options }: (typeof pools)[number]) =>
-    location.startsWith('docs/guides/platforms.md') && options.includes(': env.DATABASE_URL')
-  const locations = findPoolLocations(
-    (pool) => !pool.options.includes('process.env.DATABASE_URL') && !readsWorkersEnv(pool),
-  )
+  const locations = findPoolLocations((pool) => !pool.options.includes('process.env.DATABASE_URL'))
 
   expect(locations.filter((location) => !location.startsWith('src/'))).toEqual([])
 })

@@ -42,7 +42,7 @@ it('with the documented node-cron coordinator, two processes never start the sam
   writeFileSync(join(cwd, 'cron.mjs'), readCodeBlock('docs/guides/migrating.md', 'cron.mjs') + reportSkips)
 
   const lines: string[] = []
-  const env = { PGHOST: '127.0.0.1', PGPORT: `${postgres.port}`, PGUSER: 'postgres' }
+  const env = { DATABASE_URL: postgres.url }
   const children = [1, 2].map(() => {
     const child = spawn(process.execPath, ['cron.mjs'], { cwd, env, stdio: ['ignore', 'pipe', 'ignore'] })
     onTestFinished(() => void child.kill('SIGKILL'))
