@@ -201,7 +201,7 @@ export function poolCases(subject: PoolSubject): void {
         return new Promise((resolve) => setImmediate(() => resolve(isRefused)))
       })
 
-    it("close cuts off the query of a job that outlasts drainMs, and an ORM's later end still settles", async () => {
+    it('close cuts off the query of a job that outlasts drainMs', async () => {
       captureWarningsWithCode('HOLDFAST_LEASE_LOST')
       const insert = await prepareBlockedInsert()
       const { leases, pool, close, clock } = openWithClock()
@@ -215,7 +215,6 @@ export function poolCases(subject: PoolSubject): void {
 
       expect(await closing).toMatchObject({ code: 'DRAIN_TIMEOUT' })
       expect((await outcome.promise).message).toMatch(/Connection (terminated|lost)/)
-      await pool.end().catch(() => {})
     })
 
     it("close waits for the application's own write", async () => {
@@ -246,6 +245,22 @@ export function poolCases(subject: PoolSubject): void {
 
       await expect(closing).rejects.toThrow('await your queries')
       expect((await querying).message).toMatch(/Connection (terminated|lost)/)
+    })
+
+    it("an ORM's end settles after close, even if a busy connection was discarded in between", async () => {
+      const proxy = await startProxy()
+      const { pool, close, skipUntilSettled } = openWithClock(subject.urlAt(proxy.port))
+      const connection = await subject.connect(pool)
+      const stalled = proxy.stallAt(/unanswered/)
+      connection.query("select 'unanswered'").catch(() => {})
+      await stalled
+      const ending = pool.end()
+
+      // mysql2 then loses the callback of its `end`.
+      subject.discard(connection)
+      await skipUntilSettled(close(), HOUR_MS)
+
+      await expect(ending).resolves.toBeUndefined()
     })
 
     it('close ends a login that the server never answers', async () => {

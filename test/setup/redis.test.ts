@@ -177,7 +177,7 @@ describe('redisCache', () => {
     const update = (allowEviction: boolean) =>
       open(redisUrlOf(evicting), { allowEviction, storeTimeoutMs: PATIENT.callTimeoutMs })
         .namespace('prices', { consistency: 'strong' })
-        .update(1, () => 'written')
+        .update(1, async () => 'written')
 
     await expect(update(false)).rejects.toThrow('allowEviction: true to redisCache ')
     expect(await update(true)).toBe('written')

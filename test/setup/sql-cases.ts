@@ -4,6 +4,7 @@ import { createCache } from '../../src/cache/index.js'
 import { once } from '../../src/idempotency/index.js'
 import type { Grant } from '../../src/index.js'
 import type { Holdfast, PostgresHoldfastOptions } from '../../src/setup/index.js'
+import { captureWarningsWithCode } from '../core/expected-warnings.js'
 import { waitUntil } from '../servers/waiting.js'
 import { makeUniqueGrant } from '../stores/shared/sql/lock-waits.js'
 import { loadOrms } from '../stores/shared/sql/opened-orm.js'
@@ -173,6 +174,7 @@ export function sqlSetupCases(subject: SqlSubject): void {
     })
 
     it('onEvent learns that a stalled holder blocks the next one', async () => {
+      captureWarningsWithCode('HOLDFAST_FENCE_BLOCKED')
       const place = uniqueName()
       const events: { type: string }[] = []
       const next = open(place, { fence: { onEvent: (event: { type: string }) => void events.push(event) } })
