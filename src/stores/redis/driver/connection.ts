@@ -32,7 +32,9 @@ export interface RedisConnection {
  * @example
  * ```ts
  * import { Redis } from 'ioredis'
- * const storeRedis = redisConnection(() => new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+ * const redisUrl = process.env.REDIS_URL
+ * if (!redisUrl) throw new Error('REDIS_URL is not set')
+ * const storeRedis = redisConnection(() => new Redis(redisUrl))
  * const leases = createLeases({ store: redisStore(storeRedis) })
  * await leases.hold('report', ({ signal }) => writeReport(signal))
  * await leases.close()
