@@ -197,3 +197,24 @@ it('nextTimes returns the date until it has passed', () => {
   expect(nextTimes(atHour(4), { after: atHour(3), count: 2 })).toEqual([atHour(4)])
   expect(nextTimes(atHour(4), { after: atHour(4) })).toEqual([])
 })
+
+it.each([
+  ['a timestamp', MIDNIGHT + 3 * HOUR, /a number is an interval. For a single run, pass new Date\(timestamp\)/],
+  ['an ISO string', '2026-01-01T03:00:00Z', /it is a date, not a pattern. For a single run, pass a Date/],
+])('%s is rejected, and runs once it is wrapped in a Date', async (_, when, advice) => {
+  const { leases } = cluster.start()
+  let runs = 0
+  expect(() => leases.schedule('sale', when, () => runs++)).toThrow(advice)
+  expect(() => nextTimes(when)).toThrow(advice)
+
+  leases.schedule('sale', new Date(when), () => runs++)
+  await cluster.advance(SECOND)
+
+  expect(runs).toBe(1)
+})
+
+it.each([50, 100])('an interval of %i years is not taken for a timestamp', (years) => {
+  const everyMs = years * 365 * 24 * HOUR
+
+  expect(nextTimes(everyMs, { after: new Date(0) })).toEqual([new Date(everyMs)])
+})

@@ -397,7 +397,9 @@ it('a second schedule with the same name in one client is rejected, and the firs
   const node = cluster.start()
   startWorker(workFor(1), {}, node)
 
-  expect(() => startWorker(workFor(1), {}, node)).toThrow('name is taken by another schedule of this client')
+  expect(() => startWorker(workFor(1), {}, node)).toThrow(
+    /name is taken by another schedule .* hot reload .* globalThis/,
+  )
 
   await advanceToMinute(3.5)
   expect(starts.map(({ minute }) => minute)).toEqual([1, 2, 3])

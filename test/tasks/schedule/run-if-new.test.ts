@@ -120,6 +120,18 @@ it('a row gets no run before its startsAt', async () => {
   expect(tenants.scheduledMinutes(1)).toEqual([9])
 })
 
+it('a row that is edited from a future startsAt to a pattern gets its first run', async () => {
+  const tenants = new TenantCluster()
+  tenants.list = () => [{ id: 1, everyMs: HOUR, startsAt: new Date(MIDNIGHT + 9 * HOUR) }]
+  tenants.startWorker({ runIfNew: true })
+  await tenants.advanceTo(2 * MINUTE)
+
+  tenants.list = () => [{ id: 1, cron: HOURLY_AT_10 }]
+  await tenants.advanceTo(5 * MINUTE)
+
+  expect(tenants.scheduledMinutes(1)).toEqual([2])
+})
+
 it('scheduleEach gives each new row a first run, within its limit', async () => {
   const tenants = new TenantCluster()
   tenants.upsertEntries(HOURLY_AT_10, 1, 2, 3)
