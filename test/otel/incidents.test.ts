@@ -250,6 +250,12 @@ const INCIDENTS: Incident[] = [
     alerts: [],
   },
   {
+    title: 'a run that jitter delays by 46 minutes',
+    play: inTwoProcesses((leases) => leases.schedule('job', '1 * * * *', { jitterMs: 60 * MINUTE_MS }, () => {})),
+    problems: [],
+    alerts: [],
+  },
+  {
     title: 'a schedule set whose last entry is removed',
     async play(fleet) {
       const rows = [{ id: 1, cron: '* * * * *' }]

@@ -152,6 +152,27 @@ it.each([
   expect(job.stdout()).toContain(`T${utcTime}:00.000Z`)
 })
 
+it('--jitter delays the start of a run, but not its scheduled time', async () => {
+  const workspace = createWorkspace()
+  // The delay of the key k is 499 ms of each second.
+  workspace.start('schedule', 'k', '--every', '1s', '--jitter', '1s', ...QUICK_COMMAND)
+  const { scheduledForMs } = await waitForRun(workspace, 0)
+
+  const store = sqliteStore({ path: workspace.file('leases.db'), Database: DatabaseSync })
+  const { run } = Object((await store.inspect('k#last'))?.meta)
+  await store.close()
+
+  expect(scheduledForMs % 1_000).toBe(0)
+  expect(run.startedAt - run.time).toBeGreaterThanOrEqual(499)
+})
+
+it('with --jitter, the first line on a terminal gives the scheduled time and the start', async () => {
+  const job = startOnTerminal(createWorkspace(), 'schedule k "0 3 * * *" --jitter 1s -- true')
+  await waitUntil('the next run is printed', () => job.stdout().includes('\n'))
+
+  expect(job.stdout()).toMatch(/scheduled time is \S+T03:00:00\.000Z, and its run starts at \S+T03:00:00\.499Z/)
+})
+
 it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
   const job = startOnTerminal(createWorkspace(), 'schedule k "CRON_TZ=Asia/Kolkata 15/50 3 * * *" -- true')
   await waitUntil('the next run is printed', () => job.stdout().includes('\n'))

@@ -251,16 +251,17 @@ describe('runNow', () => {
     expect((await readDetails())?.runs).toMatchObject([{ outcome: 'ok' }])
   })
 
-  it.each([1, 2, 3])(
-    'on a faulty network, each request starts one run, and no run is repeated or overlaps another (seed %i)',
-    async (seed) => {
+  it.each([1, 2, 3].flatMap((seed) => [0, MINUTE].map((jitterMs) => [seed, jitterMs] as const)))(
+    'on a faulty network, each request starts one run, and no run is repeated or overlaps another (seed %i, jitter %i ms)',
+    async (seed, jitterMs) => {
       const everyMs = 20 * SECOND
       const random = seededRandom(seed)
       const faults = () => ({
         delayBeforeMs: 300 * random.unit(),
         dropAfter: random.unit() < 0.1 && ('error' as const),
       })
-      for (let count = 0; count < 3; count++) startWorker({ everyMs, runMs: 3 * SECOND }, cluster.start({ faults }))
+      for (let count = 0; count < 3; count++)
+        startWorker({ everyMs, jitterMs, runMs: 3 * SECOND }, cluster.start({ faults }))
 
       // The requests fall between the scheduled times, which tells manual runs apart from scheduled ones.
       await cluster.advanceTo(5_500)

@@ -1,6 +1,7 @@
 // Finding a schedule's times within a range. `latestTimeBetween` uses a binary search, which must be correct and cheap.
 import { Cron } from 'croner'
 import { expect, it, vi } from 'vitest'
+import { dueUntilMs, nextStartTime, startTimeOf } from '../../../src/tasks/schedule/jitter.js'
 import { createNextTimeFn, latestTimeBetween, timesBetween } from '../../../src/tasks/schedule/times.js'
 import { seededRandom } from '../../../src/testing/index.js'
 
@@ -19,6 +20,24 @@ it('latestTimeBetween agrees with a linear search on 2,000 random schedules', ()
 
     const expected = times.filter((time) => time > afterMs && time <= untilMs).at(-1)
     expect(latestTimeBetween(nextTime, afterMs, untilMs)).toBe(expected)
+  }
+})
+
+it('with jitter, the due runs and the next start agree with a linear search on 2,000 random schedules', () => {
+  const random = seededRandom(1)
+  const randomTime = () => 1 + Math.floor(random.unit() * 200)
+
+  for (let round = 0; round < 2_000; round++) {
+    const times = Array.from({ length: round % 40 }, randomTime).sort((a, b) => a - b)
+    const next = (fromMs: number) => times.find((time) => time > fromMs) ?? Number.POSITIVE_INFINITY
+    const schedule = { next, jitter: { maxMs: randomTime(), fraction: random.unit() } }
+    const startOf = (time: number) => startTimeOf(schedule, time)
+    const nowMs = randomTime()
+
+    expect(times.filter((time) => startOf(time) < time || startOf(time) >= next(time))).toEqual([])
+    const untilMs = dueUntilMs(schedule, nowMs)
+    expect(times.filter((time) => time <= untilMs)).toEqual(times.filter((time) => startOf(time) <= nowMs))
+    expect(nextStartTime(schedule, nowMs)).toBe(Math.min(...times.map(startOf).filter((ms) => ms > nowMs)))
   }
 })
 
