@@ -13,7 +13,7 @@ export interface Situation {
   // A caller that waits behind another caller of this client sends no request, but its attempts are counted too.
   /** The number of attempts so far, at least 1. Extra requests after wake-ups do not count. */
   readonly attempt: number
-  /** How long the caller has waited. For `retryFailed`, the time since `scheduledFor`. */
+  /** How long the caller has waited. For `retryFailed`, the time since the run was due. */
   readonly elapsedMs: number
   /** The holder of the key, if the last attempt found it locked. */
   readonly holder: string | undefined
