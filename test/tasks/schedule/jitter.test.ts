@@ -145,6 +145,16 @@ describe('retryFailed', () => {
     expect(elapsedMinutes).toEqual([0, 25, 50])
   })
 
+  it('a pause over the next delayed start ends the retries', async () => {
+    failuresLeft = 9
+    startWorker({ retryFailed: fixed({ delayMs: 20 * MINUTE }) })
+
+    await pauseBetween('02:10', '02:50')
+    await advanceTo('02:59')
+
+    expect(starts).toEqual(['01:00 at 01:46', '01:00 at 02:06'])
+  })
+
   it('retries a run that a process without jitter has started early', async () => {
     const retryFailed = fixed({ delayMs: 10 * MINUTE })
     failuresLeft = 1
@@ -186,6 +196,18 @@ describe('during the delay', () => {
 
     expect(starts).toEqual(['01:00 at 01:20'])
     expect(skippedTimes()).toEqual([])
+  })
+
+  it('a deploy that adds jitter counts maxLateMs from the new, longer delay', async () => {
+    const previous = startWorker({ jitterMs: 0 })
+    await advanceTo('00:58')
+    await stopWorker(previous)
+    await advanceTo('01:47')
+
+    startWorker({ maxLateMs: MINUTE })
+    await advanceTo('01:59')
+
+    expect(starts).toEqual(['01:00 at 01:47'])
   })
 
   it('a deploy that removes the jitter starts the run, although it is later than maxLateMs', async () => {
