@@ -41,6 +41,10 @@ const INVALIDATIONS: Record<string, (fixture: ReturnType<typeof setUp>) => Promi
   invalidateTag: ({ cache }) => cache.invalidateTag('all'),
   'cache.transaction': ({ cache, rows }) => cache.transaction(() => rows.invalidate(1)),
   'an inner fence.transaction': ({ rows }) => runFenced(() => rows.invalidate(1)),
+  // Such as a query of Mongoose, whose middleware invalidates.
+  'a returned query that starts when it is awaited': ({ rows }) =>
+    // biome-ignore lint/suspicious/noThenProperty: stands for a lazy query
+    ({ then: (resolve: () => void) => rows.invalidate(1).then(resolve) }) as never,
 }
 
 it.each(Object.keys(INVALIDATIONS))('%s inside fence.transaction is repeated after the commit', async (name) => {
