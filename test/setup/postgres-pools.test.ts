@@ -66,9 +66,12 @@ describe.each([
       return connectionsKept
     }
 
-    it.each(['begin', 'commit', 'rollback'])('a connection whose %s times out is not lent again', async (sql) => {
-      expect(await timeOut((client) => client.query(sql))).toBe(0)
-    })
+    it.each(['begin', 'commit', 'rollback', 'rollback to savepoint sp1'])(
+      'a connection whose %s times out is not lent again',
+      async (sql) => {
+        expect(await timeOut((client) => client.query(sql))).toBe(0)
+      },
+    )
 
     it('a connection whose rollback times out is not lent again if the ORM uses callbacks', async () => {
       const rollBack = (client: newestPg.PoolClient) => new Promise((_, reject) => client.query('rollback', reject))
