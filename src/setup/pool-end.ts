@@ -60,8 +60,10 @@ export class PoolEnd {
   /** Returns false if it had to close connections that were still in use. */
   async endWithin(clock: Clock, ms: number): Promise<boolean> {
     this.trackSockets()
-    // The driver fails only for a broken connection, whose query has already got that error.
-    const hasEnded = (await waitAtMost(clock, ms, Promise.allSettled([this.#end()]))) !== undefined
+    // The driver fails only for a broken connection, whose query has already got that error. mysql2 then stops waiting
+    // for the other connections.
+    const ending = this.#end().catch(() => this.#waitUntilSocketsClose())
+    const hasEnded = (await waitAtMost(clock, ms, Promise.allSettled([ending]))) !== undefined
 
     for (const socket of this.#sockets) {
       if (hasEnded) socket.unref?.()
@@ -69,6 +71,12 @@ export class PoolEnd {
     }
     this.#givenUp.resolve()
     return hasEnded
+  }
+
+  async #waitUntilSocketsClose(): Promise<void> {
+    await Promise.all(
+      Array.from(this.#sockets, (socket) => new Promise<void>((resolve) => socket.once('close', resolve))),
+    )
   }
 }
 

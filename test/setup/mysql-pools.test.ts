@@ -5,6 +5,7 @@ import newestMysql from 'mysql2/promise'
 import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { mysqlHoldfast } from '../../src/setup/index.js'
 import { ServerProxy } from '../servers/address.js'
+import { waitUntil } from '../servers/waiting.js'
 import { MysqlFixture } from '../stores/mysql/harness.js'
 import { findOldClientFolder } from '../stores/older-clients.js'
 import { closeAfterTest, errorOf, HOST } from './cases.js'
@@ -84,4 +85,25 @@ it('Drizzle does not exhaust the pool with a transaction whose connection drops 
   await failing
 
   expect(await db.transaction(async () => 'committed')).toBe('committed')
+})
+
+it('close waits for a running query, even if another connection breaks meanwhile', async () => {
+  const { pool, close } = mysqlHoldfast(newestMysql, urlAt(fixture.server.port))
+  const blocker = await fixture.sharedPool.getConnection()
+  onTestFinished(() => blocker.destroy())
+  await blocker.query("SELECT GET_LOCK('closing', 0)")
+  const BLOCKED_SQL = "SELECT GET_LOCK('closing', 3600)"
+  const [breaking, running] = await Promise.all([pool.getConnection(), pool.getConnection()])
+  const broken = errorOf(() => breaking.query(BLOCKED_SQL))
+  const order: string[] = []
+  const finished = running.query(BLOCKED_SQL).then(() => order.push('query'))
+
+  const closed = close().then(() => order.push('close'))
+  await waitUntil('the pool is ending', () => Object(pool.pool)._closed)
+  await query(`KILL ${breaking.threadId}`)
+  await broken
+  await blocker.query("SELECT RELEASE_LOCK('closing')")
+  await Promise.all([finished, closed])
+
+  expect(order).toEqual(['query', 'close'])
 })
