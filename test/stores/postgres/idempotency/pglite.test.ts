@@ -85,6 +85,15 @@ it("once is refused inside the application's own begin, whose rollback would und
   expect(work).not.toHaveBeenCalled()
 })
 
+it('the database is refused as tx outside a transaction, even if its clock has not moved', async () => {
+  const records = openRecords('outside')
+  await records.install()
+  const clock = vi.spyOn(Date, 'now').mockReturnValue(Date.now())
+  onTestFinished(() => clock.mockRestore())
+
+  await expect(onceInTransaction(db, records, EVENT, () => {})).rejects.toMatchObject({ option: 'tx' })
+})
+
 it("a fence's admit rejects a stale token in a transaction of PGlite", async () => {
   const fence = postgresFence()
   await db.exec(fence.schema)
