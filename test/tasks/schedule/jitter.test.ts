@@ -170,6 +170,17 @@ describe('retryFailed', () => {
 })
 
 describe('during the delay', () => {
+  it('a request for the delayed time does not run it again if it fails', async () => {
+    failuresLeft = 1
+    startWorker()
+    await advanceTo('01:10')
+
+    await requestRunFor('01:00')
+    await advanceTo('01:59')
+
+    expect(starts).toEqual(['01:00 at 01:10'])
+  })
+
   it.each([false, true])(
     'a request for the delayed time starts that run early, once (paused: %s)',
     async (isPaused) => {

@@ -63,3 +63,18 @@ it.each([
   expect(tenants.scheduledMinutes(ID)).toEqual([5])
   expect(tenants.warningEvents).toEqual([])
 })
+
+it('an entry that is edited during a pause still runs, if the pause ends before its delay does', async () => {
+  const tenants = new TenantCluster()
+  tenants.upsertEntries('5 0 * * *', ID)
+  tenants.startWorker({ jitterMs: HOUR, maxLateMs: 0 })
+  await tenants.advanceTo(10 * MINUTE)
+  await tenants.operate('pause', `sync:${ID}`)
+
+  tenants.upsertEntries('0 9 * * *', ID)
+  await tenants.advanceTo(20 * MINUTE)
+  await tenants.operate('resume', `sync:${ID}`)
+  await tenants.advanceTo(46 * MINUTE)
+
+  expect(tenants.scheduledMinutes(ID)).toEqual([5])
+})
