@@ -318,6 +318,14 @@ describe("doctor's findings for fake readings", () => {
     )
   })
 
+  it.each([
+    ['maxmemory-policy', 'maxmemory_policy'],
+    ['maxmemory', 'maxmemory'],
+    ['persistence', 'aof_enabled'],
+  ])('%s is reported as unknown if the provider leaves %s empty', (what, field) => {
+    expect(findServerFinding(what, { [field]: '' })?.read).toMatch(/^unknown/)
+  })
+
   it('a failed write to the append-only file is a problem', () => {
     expect(
       findServerFinding('persistence', { aof_last_write_status: 'err' }, { appendonly: 'yes', appendfsync: 'always' }),

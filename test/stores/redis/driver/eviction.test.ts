@@ -175,6 +175,7 @@ describe.concurrent('on a server that evicts', () => {
 it.concurrent.for([
   ['the server has no memory limit', /^maxmemory:\d+/m, 'maxmemory:0'],
   ['INFO omits the policy', /^maxmemory_policy:.*/m, ''],
+  ['INFO shows an empty policy', /^maxmemory_policy:.*/m, 'maxmemory_policy:'],
 ] as const)('a lease is granted under an eviction policy if %s', async ([, pattern, replacement], test) => {
   const client = connect(await startEvictingServer(test), test, (info) => info.replace(pattern, replacement))
 
