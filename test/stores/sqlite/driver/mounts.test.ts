@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
-import { findInMountInfo } from '../../../../src/stores/sqlite/driver/mounts.js'
+import { findInMountInfo, findMountProblem } from '../../../../src/stores/sqlite/driver/mounts.js'
 import { CLI_PATH, createWorkspace, releaseHolders, startHolder } from '../../../cli/harness.js'
 import { requires } from '../../../servers/programs.js'
 
@@ -68,7 +68,7 @@ describe('in a container', () => {
     releaseHolders(workspace)
   })
 
-  it.each(['nfs4', 'cifs'])('a new file on %s is rejected, and doctor reports it', async (type) => {
+  it.each(['nfs4', 'fuse.gcsfuse'])('a new file on %s is rejected, and doctor reports it', async (type) => {
     const { workspace, openStore, tryLock, doctor } = await setUp()
     writeFileSync(workspace.file('mountinfo'), `1 0 0:5 / / rw - ${type} server:/data rw\n`)
     const fakeMountInfo = 'mount --bind mountinfo /proc/$$/mountinfo'
@@ -84,6 +84,22 @@ describe('in a container', () => {
     })
     releaseHolders(workspace)
   })
+})
+
+describe('findMountProblem', () => {
+  it.each(['cifs', 'ceph', 'lustre', 'fuse.glusterfs', 'fuse.s3fs', 'fuse.juicefs'])(
+    'rejects %s, which several machines share',
+    (type) => {
+      expect(findMountProblem({ type, isMountedAlone: false })).toContain(`network file system (${type})`)
+    },
+  )
+
+  it.each(['ext4', 'overlay', '9p', 'virtiofs', 'fuse', 'fuse.grpcfuse', 'fuse.fuse-overlayfs'])(
+    'accepts %s, which serves one machine',
+    (type) => {
+      expect(findMountProblem({ type, isMountedAlone: false })).toBeUndefined()
+    },
+  )
 })
 
 describe('findInMountInfo', () => {
