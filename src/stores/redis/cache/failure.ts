@@ -1,7 +1,8 @@
 // The advice in driver/failure.ts is written for leases. This file replaces it where the cache differs.
-import { StoreFullError } from '../../../cache/backend/contract.js'
+import { StoreFullError, StrongWriteRefusedError } from '../../../cache/backend/contract.js'
 import { messageOf } from '../../../core/causes.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
+import type { EvictionError } from '../driver/eviction.js'
 import { errorCodeOf, toStoreError, unwrapStoreError } from '../driver/failure.js'
 import type { ReconnectAdvice } from '../driver/reconnect-advice.js'
 
@@ -26,3 +27,9 @@ export function toCacheStoreError(error: unknown, reconnectAdvice: ReconnectAdvi
   const advice = `the user is missing privileges: the ACL needs ${REQUIRED_PRIVILEGES}, and ~prefix* &prefix*`
   return new StoreError(rejectionMessage(advice), { outcome: 'none', permanent: true, cause })
 }
+
+export const evictionError: EvictionError = (_label, policy, outcome) =>
+  new StrongWriteRefusedError(
+    `the 'strong' write was refused, because this Redis can evict its lock (${policy}), which allows stale reads and concurrent writes: set maxmemory-policy to noeviction, or accept that risk by passing allowEviction: true to redisCache or redisCacheStore`,
+    { outcome, permanent: true },
+  )

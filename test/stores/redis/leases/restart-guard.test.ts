@@ -26,7 +26,8 @@ const ioredis = getClientKind('ioredis 6')
 
 /** Returns a store that has already acquired a lease, and so knows its server. */
 async function openUsedStore(create: () => RedisClient, test: TestContext, key = 'earlier'): Promise<LeaseStore> {
-  const store = redisStore(openConnection(create, test))
+  // Otherwise the store rereads the eviction policy, and the number of INFO calls depends on timing.
+  const store = redisStore(openConnection(create, test), { allowEviction: true })
   await acquireOrThrow(store, key, 'a')
   return store
 }
