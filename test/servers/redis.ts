@@ -127,8 +127,8 @@ export class RedisServer {
   }
 
   /** Starts a replica and waits until it has synced. Before that, Redis would accept a FAILOVER and then abort it. */
-  static async startReplicaOf(primary: { port: number }): Promise<RedisServer> {
-    const replica = await RedisServer.start('--replicaof', HOST, String(primary.port))
+  static async startReplicaOf(primary: { port: number }, ...args: string[]): Promise<RedisServer> {
+    const replica = await RedisServer.start('--replicaof', HOST, String(primary.port), ...args)
     await waitUntil('the replica has synced', () => hasReplicationInfo(replica, 'master_link_status:up'))
     await waitUntil('the primary lists its replica', () => hasReplicationInfo(primary, 'state=online'))
     return replica
@@ -199,12 +199,13 @@ export class RedisCluster {
     this.replicas = servers.slice(3)
   }
 
-  static async start({ replicas = false } = {}): Promise<RedisCluster> {
+  static async start({ replicas = false, serverArgs = [] as string[] } = {}): Promise<RedisCluster> {
     const args = ['--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf', '--cluster-node-timeout', '2000']
     // By default, a replica would stop trying to take over about 30 seconds after it lost its primary.
     const retryForeverArgs = ['--cluster-replica-validity-factor', '0']
     const nodes: RedisServer[] = []
-    for (let i = 0; i < (replicas ? 6 : 3); i++) nodes.push(await RedisServer.start(...args, ...retryForeverArgs))
+    for (let i = 0; i < (replicas ? 6 : 3); i++)
+      nodes.push(await RedisServer.start(...args, ...retryForeverArgs, ...serverArgs))
 
     const hosts = nodes.map(({ port }) => `${HOST}:${port}`)
     await run(programPath('redis-cli'), [
@@ -326,9 +327,9 @@ export class RedisReplication {
     this.sentinels = sentinels
   }
 
-  static async start(): Promise<RedisReplication> {
-    const primary = await RedisServer.start()
-    const replica = await RedisServer.startReplicaOf(primary)
+  static async start(...serverArgs: string[]): Promise<RedisReplication> {
+    const primary = await RedisServer.start(...serverArgs)
+    const replica = await RedisServer.startReplicaOf(primary, ...serverArgs)
 
     const sentinels: RedisServer[] = []
     for (let i = 0; i < 3; i++) {

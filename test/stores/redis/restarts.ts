@@ -1,4 +1,6 @@
 // Helpers for the tests of the wait after a restart.
+import { readdirSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
 import { messageOf } from '../../../src/core/causes.js'
 import type { AcquireRequest, LeaseStore } from '../../../src/protocol/contract.js'
 import type { RedisServer } from '../../servers/redis.js'
@@ -8,6 +10,15 @@ import { makeAcquireRequest, uniqueName } from './harness.js'
 
 export async function restart(server: RedisServer): Promise<void> {
   await server.kill()
+  await server.start()
+}
+
+/** Restarts the server as a container without a volume does: its append-only file is gone. */
+export async function restartWithoutVolume(server: RedisServer): Promise<void> {
+  await server.kill()
+  // Redis 6 has one file, and later versions have a directory.
+  const names = readdirSync(server.folder).filter((name) => name.startsWith('appendonly'))
+  for (const name of names) rmSync(join(server.folder, name), { recursive: true })
   await server.start()
 }
 

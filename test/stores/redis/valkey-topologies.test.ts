@@ -12,6 +12,8 @@ const SUITES = {
   'conformance in a Cluster': () => import('./leases/conformance-cluster.test.js'),
   'conformance through Sentinel': () => import('./leases/conformance-sentinel.test.js'),
   restarts: () => import('./leases/restart-guard.test.js'),
+  'restarts without a volume': () => import('./leases/restart-without-volume.test.js'),
+  'a later eviction policy': () => import('./driver/later-eviction.test.js'),
   reconnecting: () => import('./driver/reconnecting.test.js'),
 }
 
