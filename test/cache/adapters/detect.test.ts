@@ -12,12 +12,13 @@ const CACHE_MODULE = new URL('../../../dist/cache/index.js', import.meta.url)
 const LATEST_FOLDER = fileURLToPath(new URL('../../clients/latest/', import.meta.url))
 
 const NESTJS_CLS = {
+  packageName: '@nestjs-cls/transactional',
   setUp: `const manager = new (require('typeorm').DataSource)({ type: 'postgres' }).manager
     const txHost = new library.TransactionHost({ getFallbackInstance: () => manager })`,
   adapter: 'typeormTransactions(() => txHost.tx)',
 }
 
-const LIBRARIES: { name: string; folder?: string; setUp: string; adapter: string }[] = [
+const LIBRARIES: { name: string; packageName?: string; folder?: string; setUp: string; adapter: string }[] = [
   {
     name: 'typeorm-transactional',
     setUp: `const dataSource = new (require('typeorm').DataSource)({ type: 'postgres' })
@@ -25,9 +26,8 @@ const LIBRARIES: { name: string; folder?: string; setUp: string; adapter: string
       library.addTransactionalDataSource(dataSource)`,
     adapter: 'typeormTransactions(() => dataSource.manager)',
   },
-  { name: '@nestjs-cls/transactional', ...NESTJS_CLS },
-  // Version 4 has another entry point.
-  { name: '@nestjs-cls/transactional', folder: LATEST_FOLDER, ...NESTJS_CLS },
+  { name: '@nestjs-cls/transactional 3', ...NESTJS_CLS },
+  { name: '@nestjs-cls/transactional 4', folder: LATEST_FOLDER, ...NESTJS_CLS },
   {
     name: 'sequelize',
     setUp: `const clsNamespace = require('cls-hooked').createNamespace('app')
@@ -54,7 +54,7 @@ it.for(LIBRARIES)('with $name, a cache needs the adapter that the error names, o
     import { createRequire } from 'node:module'
     import { createCache, mongooseTransactions, sequelizeTransactions, typeormTransactions } from '${CACHE_MODULE}'
     const require = createRequire('${ORMS_FOLDER}')
-    const library = createRequire('${library.folder ?? ORMS_FOLDER}')('${library.name}')
+    const library = createRequire('${library.folder ?? ORMS_FOLDER}')('${library.packageName ?? library.name}')
     const read = (cache) => cache.namespace('rows').get(1, () => 'loaded')
     const outcomeOf = async (work) => Promise.resolve().then(work).catch((error) => error.message)
 
