@@ -16,10 +16,9 @@ async function validToken(tenant) {
     // 2. Refresh it in one process. If that process crashes, onUnknown: 'run' lets another try.
     const key = keyOf('oauth', tenant, old.expires_at.getTime())
     const fingerprint = fingerprintOf(old.refresh_token)
-    const onFailure = () => 'forget' // frees the key, also for a replaced refresh token
-    const refreshing = once(records, { key, fingerprint, retentionMs, onFailure, onUnknown: 'run' }, () =>
-      newToken(old),
-    )
+    // A failure frees the key, so that a replaced refresh token can be tried.
+    const options = { key, fingerprint, retentionMs }
+    const refreshing = once(records, { ...options, onFailure: () => 'forget', onUnknown: 'run' }, () => newToken(old))
     const next = await refreshing.catch((error) => rescue(old, error))
 
     // 3. Save the new token.
