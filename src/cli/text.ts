@@ -1,4 +1,5 @@
 // Formats the text of the command line: durations, untrusted names, messages and tables.
+import { escapeUnprintable } from '../core/log-text.js'
 import { hidePasswords } from '../core/passwords.js'
 
 /** Accompanies all advice to repeat a run. A repeat has a valid lease, so a fence admits its writes. */
@@ -21,12 +22,7 @@ export { describeDuration as roughDuration } from '../core/durations.js'
 
 // Escaping and output
 
-/** Characters that would move the cursor, change colours, hide or reorder text, or break the line. */
-const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu
-
-/** Makes text safe for a terminal by writing control characters as `\u{…}`. */
-export const escapeUnprintable = (text: string): string =>
-  text.replace(UNPRINTABLE, (character) => `\\u{${(character.codePointAt(0) ?? 0).toString(16)}}`)
+export { escapeUnprintable }
 
 const ERASE_LINE = '\r\x1b[K'
 const WRAP_OFF = '\x1b[?7l'

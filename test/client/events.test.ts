@@ -3,6 +3,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, it } from 'vitest'
 import { ClientContext } from '../../src/client/context.js'
 import type { LeaseEvent, LeaseStore } from '../../src/index.js'
+import { captureWarningsWithCode } from '../core/expected-warnings.js'
 import { createClientFixture, track } from './fixture.js'
 
 /** Collects the messages of an event type's diagnostics channel while `run` is running. */
@@ -67,7 +68,8 @@ describe('events', () => {
       },
     ],
     ['rejects', async () => Promise.reject(new Error('mine'))],
-  ])('a listener that %s is reported on a channel and does not affect the lease', async (_, fail) => {
+  ])('a listener that %s is logged once, is reported on a channel and does not affect the lease', async (_, fail) => {
+    const warnings = captureWarningsWithCode('HOLDFAST_LISTENER_FAILED')
     const { clock, net, client } = createClientFixture()
     const eventTypes: string[] = []
     const onEvent = (event: LeaseEvent) => {
@@ -92,6 +94,7 @@ describe('events', () => {
       expect(failures).toHaveLength(eventTypes.length)
       expect(failures[0]).toMatchObject({ callback: 'onEvent', cause: { message: 'mine' } })
     })
+    expect(warnings).toEqual(['the onEvent listener failed on the event "acquired": mine. Fix the listener.'])
   })
 
   it("a store's watch that throws because the wait has ended emits no watch-failed event", async () => {

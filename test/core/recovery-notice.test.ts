@@ -14,8 +14,7 @@ beforeEach(() => {
   printed = captureWarnings()
 })
 
-const openClient = (options: Partial<ClientOptions> = {}): LeaseClient =>
-  fixture.client({ keepWarnings: true, ...options })
+const openClient = (options: Partial<ClientOptions> = {}): LeaseClient => fixture.client(options)
 const printedCodes = (): string[] => printed.map((line) => line.replace(/^HOLDFAST_(\w+):.*/s, '$1'))
 const recoveries = (): string[] => printed.filter((line) => line.startsWith('HOLDFAST_STORE_RECOVERED'))
 
@@ -56,16 +55,6 @@ it('an outage that is too short for a warning prints no recovery', async () => {
   await failEachSecond(3, leases)
   await lockEachSecond(100, leases)
 
-  expect(printed).toEqual([])
-})
-
-it('a client whose listener replaces the warnings prints no recovery', async () => {
-  const leases = openClient({ keepWarnings: false })
-
-  await failEachSecond(7, leases)
-  await lockEachSecond(100, leases)
-
-  expect(fixture.eventsOfType('store-failing')).toHaveLength(1)
   expect(printed).toEqual([])
 })
 

@@ -314,35 +314,6 @@ it('a lost lease still prints its warning while metrics are enabled', async () =
   expect(emitWarning.mock.calls).toMatchObject([[expect.any(String), { code: 'HOLDFAST_LEASE_LOST' }]])
 })
 
-it.each([
-  [undefined, 0],
-  [true, 2],
-])('with onEvent and keepWarnings %s, a client and a cache print %i warnings', async (keepWarnings, warningCount) => {
-  const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
-  const { clock, store } = setUp()
-  const eventTypes: string[] = []
-  const options = {
-    clock,
-    onEvent: ({ type }: { type: string }) => void eventTypes.push(type),
-    ...(keepWarnings && { keepWarnings }),
-  }
-
-  // The lease is lost at its maxHoldMs, and a function cannot be cached.
-  await createLeases({ store, ...options }).acquire('slow', { maxHoldMs: 1_000 })
-  await createCache(options)
-    .namespace('handlers', { load: (_: number) => () => {} })
-    .get(1)
-  await clock.advance(1_000)
-
-  expect(eventTypes).toEqual(expect.arrayContaining(['lost', 'not-cacheable']))
-  expect(emitWarning).toHaveBeenCalledTimes(warningCount)
-})
-
-it('createLeases and createCache reject a keepWarnings that is not a boolean', () => {
-  expect(() => createLeases({ store: memoryStore(), keepWarnings: 'yes' as never })).toThrow('keepWarnings')
-  expect(() => createCache({ keepWarnings: 'yes' as never })).toThrow('keepWarnings')
-})
-
 it('a cache load is counted once, when it ends', async () => {
   const secondLoadGate = deferred()
   const users = createCache().namespace('users', {

@@ -175,7 +175,7 @@ describe('workers and the server', () => {
     install({ workers: workers() })
 
     expect(await shutDown()).toBe('close at 0, exit 1 at 0')
-    expect(loggedErrors()).toEqual(['reading workers failed: Error: broken'])
+    expect(loggedErrors()).toEqual([expect.stringMatching(/^reading workers failed: broken\nError: broken\n {4}at /)])
   })
 })
 
@@ -298,7 +298,10 @@ it("a step's error is logged without its password", async () => {
 
   await shutDown()
 
-  expect(loggedErrors()).toEqual(['close() failed: Error: cannot reach postgres://app:***@db.test/shop'])
+  expect(loggedErrors()).toEqual([
+    expect.stringContaining('close() failed: cannot reach postgres://app:***@db.test/shop'),
+  ])
+  expect(loggedErrors()[0]).not.toContain('secret')
 })
 
 it.each<[string, string, unknown]>([

@@ -12,7 +12,7 @@ let node: Node
 let printed: string[]
 beforeEach(() => {
   cluster = new Cluster()
-  node = cluster.start({ keepWarnings: true })
+  node = cluster.start()
   printed = captureWarnings()
 })
 

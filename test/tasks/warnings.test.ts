@@ -13,7 +13,7 @@ let node: Node
 beforeEach(() => {
   cluster = new Cluster()
   // The cluster listens for events, which would otherwise turn the warnings off.
-  node = cluster.start({ keepWarnings: true })
+  node = cluster.start()
 })
 
 it('the warning for failing partitions does not hide a failed schedule, and events name each partition', async () => {

@@ -32,7 +32,7 @@ function openCacheOnFaultyStore(clock: VirtualClock) {
         network.error === undefined ? Reflect.apply(method, memory, args) : Promise.reject(network.error)
     },
   })
-  const cache = openCache({ store, clock, keepWarnings: true })
+  const cache = openCache({ store, clock })
   const rows = cache.namespace('rows', { load: (id: number) => id })
 
   /** Fails one call and the cache's retries for a second. */

@@ -23,7 +23,6 @@ export async function loseLease(
     clock,
     ttlMs: TTL_MS,
     ...(failsBy === 'error' && { callTimeoutMs: 60_000 }),
-    keepWarnings: true,
     closeStore: false,
     onEvent(event) {
       if (event.type !== 'renewal-failed') return

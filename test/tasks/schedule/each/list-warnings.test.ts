@@ -43,24 +43,18 @@ it('one warning counts the invalid rows and names the first 100, and only new id
   expect(await newWarningsAfter(() => cluster.upsertEntries(HOURLY_AT_10, 100))).toEqual([])
 })
 
-it.each([
-  [false, 0],
-  [true, 1],
-])(
-  'with a listener and keepWarnings %s, the summary of invalid rows is printed %i times, and emits no event',
-  async (keepWarnings, warningCount) => {
-    const cluster = new TenantCluster()
-    const warnings = watchWarnings('LIST_BROKEN')
-    cluster.upsertEntries(INVALID_CRON, 1)
+it('the summary of invalid rows is printed despite a listener, and emits no event', async () => {
+  const cluster = new TenantCluster()
+  const warnings = watchWarnings('LIST_BROKEN')
+  cluster.upsertEntries(INVALID_CRON, 1)
 
-    cluster.startWorker({}, { keepWarnings })
-    await cluster.advance(MINUTE)
+  cluster.startWorker()
+  await cluster.advance(MINUTE)
 
-    expect(warnings()).toHaveLength(warningCount)
-    // The only event is about the row itself.
-    expect(cluster.warningEvents).toMatchObject([{ type: 'schedule-misconfigured', key: 'sync:1' }])
-  },
-)
+  expect(warnings()).toHaveLength(1)
+  // The only event is about the row itself.
+  expect(cluster.warningEvents).toMatchObject([{ type: 'schedule-misconfigured', key: 'sync:1' }])
+})
 
 it('each time that a list becomes empty, one warning says how long the records are kept', async () => {
   const cluster = new TenantCluster()
