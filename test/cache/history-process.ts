@@ -3,11 +3,14 @@
 //
 // Arguments: the index of this process, the port of the database, the topology of the cache's Redis, and its ports.
 
+import { setLogger } from 'holdfast'
 import { createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Cluster, Redis } from 'ioredis'
 import { realSleep } from '../servers/waiting.js'
 import { serve } from './remote.js'
+
+setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
 
 /** Two consistency levels of the cache, and the naive cache-aside. Each strategy has its own rows. */
 export type Strategy = 'read-after-write' | 'strong' | 'naive'

@@ -59,6 +59,9 @@ const TASK_TIMED_OUT =
 /** With `reconnectOnError`, ioredis adds a socket listener for each rejected command, and Node warns about that. */
 const IOREDIS_LISTENER_WARNING = /^\S+ MaxListenersExceededWarning: .* close listeners added to \[Socket\]/
 
+/** Some tenants of application/features/syncs.mjs fail in every event, to exercise retries. */
+const PLANNED_FAILURE_WARNING = /^\S+ \[HOLDFAST_WORK_FAILED\] .* failed: a planned failure\./
+
 /**
  * Holdfast prints a warning again only after a minute without repeats. This is less than a minute, because a busy test
  * can receive the first warning late.
@@ -276,7 +279,10 @@ export class Deployment {
   /** Waits until the warnings that the features require in this scenario have been printed. */
   expectRequiredWarnings(): Promise<void> {
     const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scenario).must ?? [])
-    const isPrinted = (code: string) => this.processes.some(({ stderr }) => stderr.includes(`[${code}]`))
+    const isPrinted = (code: string) =>
+      this.processes.some(({ warningHeadings }) =>
+        warningHeadings.some(({ text }) => text.includes(`[${code}]`) && !PLANNED_FAILURE_WARNING.test(text)),
+      )
     return this.#waitUntilNone('required warnings that were not printed', () =>
       required.filter((code) => !isPrinted(code)),
     )
@@ -333,7 +339,8 @@ export class Deployment {
     expected.push(STORE_RECOVERED) // It always follows another warning, which is checked.
 
     const isNoise = (text: string) =>
-      this.scenario.event === 'failover-at-one-address' && IOREDIS_LISTENER_WARNING.test(text)
+      PLANNED_FAILURE_WARNING.test(text) ||
+      (this.scenario.event === 'failover-at-one-address' && IOREDIS_LISTENER_WARNING.test(text))
     const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '' && !isNoise(text))
     const isExpected = (text: string) =>
       expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? '') || (this.hasStalled && TASK_TIMED_OUT.test(text))

@@ -20,7 +20,6 @@ const MAX_ENTRIES = 2 * 2 * ORDERS_PER_SHIFT
 /** Runs one process from start to shutdown. It starts the tasks, and pays each order. */
 async function runShift(database: Database, orders: string[]): Promise<void> {
   const { store, records } = database.open()
-  // The listener suppresses the warnings about the runs that the schedule misses between two shifts.
   const leases = createLeases({ store, ttlMs: 600_000, onEvent() {} })
 
   const startedTasks = new Set<string>()

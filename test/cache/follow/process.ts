@@ -1,15 +1,18 @@
 // The program that processes.test.ts runs: an in-memory cache that follows the table `items`.
 // Arguments: the Postgres URL for the follower, and the one for the loader.
+import { setLogger } from 'holdfast'
 import { createCache } from 'holdfast/cache'
 import { postgresChanges } from 'holdfast/postgres'
 import pg from 'pg'
 import { serve } from '../remote.js'
 
+setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
+
 const [followerUrl, loaderUrl] = process.argv.slice(2)
 const followerPool = new pg.Pool({ connectionString: followerUrl })
 const loaderPool = new pg.Pool({ connectionString: loaderUrl })
 
-const cache = createCache({ onEvent() {} })
+const cache = createCache()
 const load = async (id: number): Promise<number> =>
   (await loaderPool.query('select n from items where id = $1', [id])).rows[0].n
 const items = cache.namespace('items', { load, ttlMs: 3_600_000, loadTimeoutMs: 120_000, consistency: 'eventual' })

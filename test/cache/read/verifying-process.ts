@@ -1,11 +1,14 @@
 // The program that verifier-processes.test.ts runs, as a reader or as a writer. A hash in Redis stands in for the
 // database table. Argument: the port of Redis.
+import { setLogger } from 'holdfast'
 import { type CacheEvent, createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import { createSkippingClock } from '../../servers/skipping-clock.js'
 import { realSleep } from '../../servers/waiting.js'
 import { serve } from '../remote.js'
+
+setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
 
 const IDS = Array.from({ length: 500 }, (_, id) => id)
 /** How long the verifier waits before it checks a mismatch for the second time. */

@@ -25,6 +25,12 @@ const LONG_TTL_MS = 600_000
 const LOSS_WARNINGS =
   /^(\(node:\d+\) \[HOLDFAST_(LEASE_LOST|STORE_FAILING|STORE_RECOVERED)\] .*|\(Use `node --trace-warnings .*)\n/gm
 
+/** Adds the warning about a listener that throws, which is followed by its stack. */
+const OUTAGE_WARNINGS = new RegExp(
+  `${LOSS_WARNINGS.source}|^.*\\[HOLDFAST_LISTENER_FAILED\\] .*\n.*\n( {4}at .*\n)+`,
+  'gm',
+)
+
 /** Checks that the program exits with code 0 and prints nothing on stderr but `allowedStderr`. Returns its output. */
 async function expectCleanExit(program: Program, allowedStderr: RegExp | '' = ''): Promise<readonly string[]> {
   const { code, stderr, lines } = await program.exited
@@ -103,7 +109,7 @@ export const processCases: ProcessCase[] = [
       title: `a background failure (${fault}) aborts the signal and does not crash the process`,
       naive: /the program exited with 1, stderr: .*(down|the response was lost|the lock was lost|the listener failed)/s,
       async run(kind) {
-        const lines = await expectCleanExit(startProgram(kind, 'outage', fault), LOSS_WARNINGS)
+        const lines = await expectCleanExit(startProgram(kind, 'outage', fault), OUTAGE_WARNINGS)
 
         check(lines.filter((line) => line === 'lost').length >= 1, 'the signal did not abort')
         check(lines.includes('again true') && lines.at(-1) === 'end', `unexpected output: ${lines.join()}`)

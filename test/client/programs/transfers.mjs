@@ -1,16 +1,18 @@
 // Moves money between ten accounts. It reads the balances outside the transaction that writes them, so only the leases
 // keep two transfers apart. If asked to, it kills itself in the middle of its last transfer.
-import { createLeases, LeaseLostError } from 'holdfast'
+import { createLeases, LeaseLostError, setLogger } from 'holdfast'
 import { postgresFence } from 'holdfast/postgres'
 import pg from 'pg'
 import { args, printLine } from './client.mjs'
 import { connect } from './stores.mjs'
 
+setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
+
 const [url, bankUrl, table, transferCount, ending] = args
 const { store, end } = await connect(url)
 const timing = { ttlMs: 3_000, callTimeoutMs: 1_000, waitMs: 40_000 }
 // Without a listener, a lease that is lost in a stall would print a warning.
-const leases = createLeases({ store, prefix: `${table}/`, ...timing, onEvent() {} })
+const leases = createLeases({ store, prefix: `${table}/`, ...timing })
 const bank = new pg.Pool({ connectionString: bankUrl, max: 1 })
 const fence = postgresFence()
 const randomBelow = (bound) => Math.floor(Math.random() * bound)

@@ -1,15 +1,16 @@
 // Uses each main feature through one database client: `node main-jobs.mjs PACKAGE URL`. The process has to exit by
 // itself.
 import assert from 'node:assert/strict'
-import { createLeases, LeaseHeldError, StaleTokenError } from 'holdfast'
+import { createLeases, LeaseHeldError, StaleTokenError, setLogger } from 'holdfast'
 import { createCache } from 'holdfast/cache'
 import { fingerprintOf, once } from 'holdfast/idempotency'
 import { CONNECTORS } from './connectors.mjs'
 
+setLogger({ warn() {}, error() {} }) // Warnings about skipped runs depend on timing.
+
 const [packageName, url] = process.argv.slice(2)
 const { newStore, fencedWrites = [], records, cacheStore, close } = await CONNECTORS[packageName](packageName, url)
-// `onEvent` replaces the warnings about skipped runs, which depend on timing.
-const options = { ttlMs: 120_000, callTimeoutMs: 30_000, onEvent() {} }
+const options = { ttlMs: 120_000, callTimeoutMs: 30_000 }
 const [holder, waiter] = [1, 2].map(() => createLeases({ store: newStore(), ...options }))
 
 // A held lock excludes another client, which gets it after the release, with a higher token.

@@ -1,5 +1,5 @@
 // The application that the everyday tests run. It runs the named features, and logs each thing that it does as a line
-// of JSON. It has no event listener, so its stderr shows the warnings that a user would see.
+// of JSON. It sets no logger, so its stderr shows the warnings that a user would see.
 import { setMaxListeners } from 'node:events'
 import { shutdownOnSignals } from 'holdfast'
 import { redisConnection } from 'holdfast/redis'

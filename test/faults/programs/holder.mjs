@@ -16,8 +16,10 @@
 //   exit                              releases everything and exits; SIGTERM closes the client first, which drains
 import { createInterface } from 'node:readline'
 import { DatabaseSync as Database } from '@photostructure/sqlite'
-import { createLeases, StaleTokenError } from '../../../dist/index.js'
+import { createLeases, StaleTokenError, setLogger } from '../../../dist/index.js'
 import { sqliteFence, sqliteStore } from '../../../dist/stores/sqlite/index.js'
+
+setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
 
 const [storePath, registersPath, name, mode] = process.argv.slice(2)
 const print = (line) => process.stdout.write(`${JSON.stringify(line)}\n`)

@@ -2,9 +2,11 @@
 // a fenced Postgres table, and prints a line of JSON for each result. It keeps the last number in memory, so two
 // concurrent writers would write a number twice.
 import { setTimeout } from 'node:timers/promises'
-import { createLeases, systemClock } from 'holdfast'
+import { createLeases, setLogger, systemClock } from 'holdfast'
 import { postgresFence, postgresStore } from 'holdfast/postgres'
 import pg from 'pg'
+
+setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
 
 const {
   mode,

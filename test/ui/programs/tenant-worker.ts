@@ -1,10 +1,12 @@
 // A worker of the schedule set `sync`, whose job prints each run. Its arguments are the URL of the store, and `failing`
 // or `working`. A failing worker also runs every job once, including the plain schedule `billing:charge`.
-import { createLeases, scheduleEach } from '../../../src/index.js'
+import { createLeases, scheduleEach, setLogger } from '../../../src/index.js'
 import { openStore } from './open-store.js'
 
+setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
+
 const [url = '', mode] = process.argv.slice(2)
-const leases = createLeases({ store: (await openStore(url)).store, onEvent() {} })
+const leases = createLeases({ store: (await openStore(url)).store })
 const ids = ['a', 'b', 'c', 'org:d']
 
 function work({ id = 'charge', scheduledFor }: { id?: string; scheduledFor: Date }): void {

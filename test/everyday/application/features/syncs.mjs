@@ -13,10 +13,7 @@ const FAIL_ALWAYS_ID = 2
 const HANG_ID = 3
 const MAX_ATTEMPTS = 3
 
-/**
- * Returns an error to throw, and calls `onReport` when Holdfast reports it. The listener is removed at that point, so
- * that all other failures are still printed as warnings.
- */
+/** Returns an error to throw, and calls `onReport` when Holdfast reports it. deployment.ts ignores its warning. */
 function plannedFailure(onReport) {
   const error = new Error('a planned failure')
   subscribe('holdfast:work-failed', function listener({ cause, retryInMs }) {
