@@ -476,7 +476,7 @@ it('the health endpoint reports a failed run until its schedule is paused, and a
   }
 
   const pool = new pg.Pool({ connectionString: postgres.url }).on('error', () => {})
-  const leases = createLeases({ store: postgresStore(pool), onEvent() {} })
+  const leases = createLeases({ store: postgresStore(pool) })
   // The schedule is never due during the test, so only `runNow` starts it.
   const inTwelveHours = `0 ${(new Date().getUTCHours() + 12) % 24} * * *`
   leases.schedule('nightly-report', inTwelveHours, () => Promise.reject(new Error('the disk is full')))

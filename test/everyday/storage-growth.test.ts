@@ -20,7 +20,7 @@ const MAX_ENTRIES = 2 * 2 * ORDERS_PER_SHIFT
 /** Runs one process from start to shutdown. It starts the tasks, and pays each order. */
 async function runShift(database: Database, orders: string[]): Promise<void> {
   const { store, records } = database.open()
-  const leases = createLeases({ store, ttlMs: 600_000, onEvent() {} })
+  const leases = createLeases({ store, ttlMs: 600_000 })
 
   const startedTasks = new Set<string>()
   const workUntilAborted =

@@ -31,7 +31,7 @@ it('the table is probed only after a response timeout on the same pool, and only
 /** Starts 50 calls within 5 s, on a pool whose table is locked until `isLocked` says otherwise. */
 async function startWaitingCalls() {
   const clock = new VirtualClock()
-  const waiter = new TableLockWaiter(clock, new LockWaitMonitor({ onEvent() {} }))
+  const waiter = new TableLockWaiter(clock, new LockWaitMonitor({}))
   const pool = {}
   const isLocked = vi.fn(async () => true)
   // Only a timeout makes later calls probe the table.

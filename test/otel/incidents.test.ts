@@ -489,7 +489,7 @@ const INCIDENTS: Incident[] = [
   {
     title: 'a cache whose Redis is down',
     async play(fleet) {
-      const cache = createCache({ store: redisCacheStore(deadRedis), clock: fleet.clock, onEvent() {} })
+      const cache = createCache({ store: redisCacheStore(deadRedis), clock: fleet.clock })
       const users = cache.namespace('users', { load: (id: number) => id })
       fleet.callEvery(5_000, () => users.get(1))
       await fleet.runMinutes(6)

@@ -68,7 +68,7 @@ async function readMetrics(
 function setUp() {
   const clock = new VirtualClock()
   const store = memoryStore({ clock })
-  return { clock, store, createClient: (holder: string) => createLeases({ store, clock, holder, onEvent() {} }) }
+  return { clock, store, createClient: (holder: string) => createLeases({ store, clock, holder }) }
 }
 
 it('clients and caches that were created before the import and the meter provider are counted', async () => {
@@ -167,7 +167,7 @@ it('a lease that reaches its deadline in a frozen process counts as a failed ren
 it('a stale cache entry that verifyRate detects is counted', async () => {
   const clock = new VirtualClock()
   let price = 1
-  const prices = createCache({ clock, verifyRate: 1, onEvent() {} }).namespace('prices', { load: (_: number) => price })
+  const prices = createCache({ clock, verifyRate: 1 }).namespace('prices', { load: (_: number) => price })
   await prices.get(1)
 
   price = 2 // The cache is not invalidated.
@@ -231,7 +231,7 @@ it('tasks report standby, partitions and skipped runs in metrics, and create spa
 
 it("a failed job is reported without the client's prefix, until runNow succeeds, and a pause is reported too", async () => {
   const { clock, store } = setUp()
-  const leases = createLeases({ store, clock, prefix: 'shop/', onEvent() {} })
+  const leases = createLeases({ store, clock, prefix: 'shop/' })
   let isBroken = true
   leases.schedule('billing', 3_600_000, () => (isBroken ? Promise.reject(new Error('no')) : undefined))
 
@@ -333,7 +333,7 @@ it('a cache load is counted once, when it ends', async () => {
 it('failure events are counted from 0, with or without a warning, but an intended expiry is not counted', async () => {
   const clock = new VirtualClock()
   const store = faultyStore(memoryStore({ clock }), { clock })
-  const leases = createLeases({ store, clock, onEvent() {} })
+  const leases = createLeases({ store, clock })
   const before = await readMetrics(undefined)
   expect(before).toMatchObject({ 'troubles save-failed': 0, 'troubles release-failed': 0 })
 
@@ -375,7 +375,7 @@ it('the troubles metric counts every documented event type, except the five that
 it('store.up is 0 while calls fail, and returns to 1 if the store responds or the client stays idle', async () => {
   const clock = new VirtualClock()
   const store = faultyStore(memoryStore({ clock }), { clock })
-  const leases = createLeases({ store, clock, onEvent() {} })
+  const leases = createLeases({ store, clock })
   const readStoreUp = async () => (await readMetrics(undefined))[`store.up ${store.name}`]
   const callStore = () => clock.advanceUntil(leases.tryHold('mailbox', () => {}).catch(() => {}))
   expect(await readStoreUp()).toBe(1)

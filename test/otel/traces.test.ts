@@ -52,7 +52,7 @@ async function queryAndThrow(): Promise<never> {
 
 function setUp() {
   const clock = new VirtualClock()
-  return { clock, leases: createLeases({ store: memoryStore({ clock }), clock, onEvent() {} }) }
+  return { clock, leases: createLeases({ store: memoryStore({ clock }), clock }) }
 }
 
 it('the work of hold, tryHold and coalesce runs inside its span, which records the error class but no message', async () => {
@@ -136,7 +136,7 @@ it('the withdrawal of a failed acquire runs outside the trace of its request', a
   // The response to the acquire is lost, so the client withdraws its claim.
   store.always('acquire', { dropAfter: 'error' })
   const withdraw = () => Promise.resolve(runQuery())
-  const leases = createLeases({ store: { ...store, withdraw } as never, clock, onEvent() {} })
+  const leases = createLeases({ store: { ...store, withdraw } as never, clock })
 
   await clock.advanceUntil(inRequestSpan(() => leases.tryAcquire('report')).catch(() => {}))
   await clock.advance(1_000)

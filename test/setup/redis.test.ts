@@ -124,7 +124,7 @@ it.each([
 
 describe('redisCache', () => {
   const open = (url: string, options: Parameters<typeof redisCache>[1] = {}) =>
-    closeAfterTest(redisCache(() => new Redis(url), { onEvent() {}, ...options }))
+    closeAfterTest(redisCache(() => new Redis(url), options))
 
   /** A cache falls back to its loader while Redis is slow, so this repeats the read until it hits. */
   const waitUntilCached = (read: (load: () => string) => Promise<unknown>) =>
@@ -138,7 +138,7 @@ describe('redisCache', () => {
     })
 
   it('it shares its entries with a cache from the constructors', async () => {
-    const constructed = closeAfterTest(createCache({ store: redisCacheStore(openClient()), onEvent() {} }))
+    const constructed = closeAfterTest(createCache({ store: redisCacheStore(openClient()) }))
     const users = open(redisUrlOf(server)).namespace<number, string>('users')
     const constructedUsers = constructed.namespace<number, string>('users')
 
@@ -226,7 +226,7 @@ describe('redisCache', () => {
 
   it('close during a load ends the connection, and the load still returns its value', async () => {
     const client = openClient()
-    const cache = redisCache(() => client, { onEvent() {} })
+    const cache = redisCache(() => client)
     const started = deferred()
     const row = deferred<string>()
     const reading = cache.namespace('slow').get(1, () => {

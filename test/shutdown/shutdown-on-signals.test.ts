@@ -24,7 +24,7 @@ afterEach(() => void vi.restoreAllMocks())
 function createFixture(drainMs?: number) {
   const clock = new VirtualClock({ monoMs: 0 })
   const store = memoryStore({ clock })
-  const leases = createLeases({ store, clock, drainMs, onEvent: () => {} })
+  const leases = createLeases({ store, clock, drainMs })
   const timeline: string[] = []
   const record = (event: string) => void timeline.push(`${event} at ${clock.monoMs()}`)
   const fakeProcess = Object.assign(new EventEmitter(), {

@@ -64,7 +64,7 @@ it.runIf(SOAK).for(Object.entries(STORES))(
   { concurrent: true, timeout: 240_000 },
   async ([, openStore], { onTestFinished }) => {
     const [store, proxy] = await openStore((cleanUp) => onTestFinished(async () => void (await cleanUp())))
-    const leases = createLeases({ store, onEvent() {} })
+    const leases = createLeases({ store })
     onTestFinished(() => leases.close())
     const lease = await leases.acquire('kept', { waitMs: 60_000 })
     // Concurrent requests make the client open many connections, which are idle afterwards.

@@ -9,12 +9,9 @@ const TTL_MS = 6_000
 /** A lock, a semaphore, a leader, a schedule and four partitions. */
 const JOB_COUNT = 8
 
-/**
- * Starts a process that uses every kind of lease, and adds each job to `activeJobs` whenever it has done some work. The
- * client has no `onEvent` listener, so it prints its warnings.
- */
+/** Starts a process that uses every kind of lease, and adds each job to `activeJobs` whenever it has done work. */
 function startApplication(cluster: Cluster, activeJobs: Set<string>, ttlMs = TTL_MS): Node {
-  const node = cluster.start({ onEvent: undefined, ttlMs })
+  const node = cluster.start({ ttlMs })
   const { leases, process } = node
 
   const holdRepeatedly = async (key: string, options: { limit?: number }) => {

@@ -14,7 +14,7 @@ it.each([
   await fixture.server.sql(`create database "${encoding}" encoding '${encoding}' template template0 locale 'C'`)
   const store = fixture.createStore({}, fixture.createPool({}, fixture.server.url.replace(/postgres$/, encoding)))
   await store.install()
-  await using leases = createLeases({ store, holder: 'Zoë', closeStore: false, onEvent() {} })
+  await using leases = createLeases({ store, holder: 'Zoë', closeStore: false })
 
   const fail = () => Promise.reject(new Error('1 → 2'))
   leases.schedule('job', 20, fail)

@@ -248,7 +248,6 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
         prefix: 'app/',
         closeStore: false,
         ...TIMEOUTS,
-        onEvent() {},
       })
       leases.schedule('retried', { nextRun: (after) => (after < tomorrow ? tomorrow : null) }, { retryFailed }, () => {
         throw new Error('broken')
@@ -292,7 +291,6 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
           prefix: 'app/',
           closeStore: false,
           ...TIMEOUTS,
-          onEvent() {},
         })
         const set = scheduleEach(leases, 'set', options, async ({ id }) => {
           const isFirstAttempt = !startedIds.includes(id)
@@ -347,7 +345,6 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
         prefix: 'app/',
         closeStore: false,
         ...TIMEOUTS,
-        onEvent() {},
       })
       const list = () =>
         Array.from({ length: 11 }, (_, id) => ({ id: `${id}${UNUSUAL_CHARACTERS.repeat(99)}`, cron: '' }))
@@ -388,7 +385,6 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
         prefix: 'app/',
         closeStore: false,
         ...TIMEOUTS,
-        onEvent() {},
       })
 
       const failingTask = leases.schedule('failing', 20, () =>

@@ -72,7 +72,7 @@ it('the filter for the error 401 does not select the tenant 401', async () => {
 
 it('a batch covers one real set, whatever colons are in the prefix, the names and the ids', async () => {
   const { clock, store, ui } = createUiFixture({ actions: true })
-  const worker = createLeases({ store, clock, prefix: 'shop:', onEvent() {} })
+  const worker = createLeases({ store, clock, prefix: 'shop:' })
   const listOf =
     (...ids: string[]) =>
     () =>

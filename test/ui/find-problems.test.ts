@@ -6,11 +6,9 @@ import { connectionAdvice, statementError } from '../../src/stores/shared/sql/fa
 import { findProblems } from '../../src/ui/index.js'
 import { MINUTE, ObservedCluster, SECOND } from '../tasks/health/observed-cluster.js'
 
-const QUIET = { onEvent() {} }
-
 it('findProblems returns the most urgent problem first, with the prefix in commands but not in keys', async () => {
   const cluster = new ObservedCluster()
-  const startClient = (prefix = 'app/') => cluster.start({ ...QUIET, prefix }).leases
+  const startClient = (prefix = 'app/') => cluster.start({ prefix }).leases
   startClient().schedule('report', '1 * * * *', () => Promise.reject(new Error('broken')))
   await cluster.advanceUntilSettled(Promise.all([startClient().acquire('stuck'), startClient().acquire('long')]))
   void startClient().acquire('stuck', { waitMs: Number.POSITIVE_INFINITY })
@@ -35,7 +33,7 @@ it.each(['error', 'hang'] as const)(
   'findProblems returns "Store down" within 15 s if the store fails (%s)',
   async (fault) => {
     const cluster = new ObservedCluster()
-    const { leases, network } = cluster.start(QUIET)
+    const { leases, network } = cluster.start()
     if (fault === 'hang') network.hang()
     else network.always('any', { dropBefore: 'error' })
 
@@ -56,7 +54,7 @@ it.each(['an inspection', 'a listing'])(
         permanent: false,
       })
     }
-    const leases = createLeases({ ...QUIET, store: { ...memoryStore(), list: fail, inspect: fail } })
+    const leases = createLeases({ store: { ...memoryStore(), list: fail, inspect: fail } })
 
     expect(await findProblems(leases)).toMatchObject([
       { name: 'Store down', detail: `${connectionAdvice('')} (refused)` },
@@ -69,8 +67,8 @@ it('findProblems rejects an argument that is not a client, and a client that clo
   await expect(findProblems({} as never)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option: 'leases' })
 
   const cluster = new ObservedCluster()
-  const closedBefore = cluster.start(QUIET)
-  const closedDuring = cluster.start(QUIET)
+  const closedBefore = cluster.start()
+  const closedDuring = cluster.start()
   closedDuring.network.hang() // keeps the call pending until the client closes
   const pendingCallError = findProblems(closedDuring.leases).catch((error: unknown) => error)
   await cluster.advanceUntilSettled(Promise.all([closedBefore.leases.close(), closedDuring.leases.close()]))

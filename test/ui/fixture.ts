@@ -22,7 +22,7 @@ export async function serve(listener: RequestListener): Promise<number> {
 export function createUiFixture({ actions = false } = {}) {
   const clock = new VirtualClock()
   const store = memoryStore({ clock })
-  const leases = createLeases({ store, clock, holder: 'web-1', onEvent() {} })
+  const leases = createLeases({ store, clock, holder: 'web-1' })
   const ui = createUi({ leases, actions })
 
   /** Waits for the first poll of the store, and then opens the web UI. */
@@ -34,7 +34,7 @@ export function createUiFixture({ actions = false } = {}) {
   }
 
   /** Simulates another process of the application. */
-  const startClient = (holder: string) => createLeases({ store, clock, holder, closeStore: false, onEvent() {} })
+  const startClient = (holder: string) => createLeases({ store, clock, holder, closeStore: false })
 
   return { clock, store, leases, ui, openPage, startClient }
 }

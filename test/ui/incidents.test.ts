@@ -22,7 +22,7 @@ async function startIncidents(...faults: string[]) {
   const page = await newPage()
   const redis = await RedisServer.start()
   const client = new Redis(redis.port, '127.0.0.1')
-  const leases = createLeases({ store: redisStore(client), holder: 'caller', onEvent() {} })
+  const leases = createLeases({ store: redisStore(client), holder: 'caller' })
   const ui = createUiHandler(
     createDashboard(leases, { hasActions: true, thresholds: { stuckMs: 1_000, noLeaderMs: 2_000, missedMs: 6_000 } }),
   )

@@ -25,7 +25,7 @@ it('the row of a partitioned job lists its owners under "Held by", and leaves th
 it('a stuck key shows that it is being renewed, and counts down to its expiry only while the store is down', async () => {
   const { clock, store, leases, openPage } = createUiFixture()
   await leases.acquire('invoice:42', { ttlMs: 30_000 })
-  void createLeases({ store, clock, onEvent() {} }).acquire('invoice:42', { waitMs: 3_600_000 })
+  void createLeases({ store, clock }).acquire('invoice:42', { waitMs: 3_600_000 })
   await clock.advance(400_000) // a key is stuck after 5 minutes
 
   const page = await openPage()

@@ -25,7 +25,7 @@ const readRuns = (...workers: RunningProcess[]): string[] =>
 async function recoverFromOutage(storeName: string, startServer: (typeof SERVERS)[string]): Promise<void> {
   const server = await startServer()
   const { store, disconnect } = await openStore(server.url)
-  const leases = createLeases({ store, onEvent() {} })
+  const leases = createLeases({ store })
   onTestFinished(async () => {
     await leases.close({ drainMs: 0 }).catch(() => {})
     await disconnect()

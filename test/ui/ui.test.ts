@@ -18,7 +18,7 @@ function createServerFixture({ actions = false } = {}) {
   const store = memoryStore({ clock })
   const list = vi.fn(store.list)
   const inspect = vi.fn(store.inspect)
-  const uiClient = createLeases({ store: { ...store, list, inspect }, clock, prefix: 'shop/', onEvent() {} })
+  const uiClient = createLeases({ store: { ...store, list, inspect }, clock, prefix: 'shop/' })
   const ui = createUi({ leases: uiClient, actions })
   const virtualSleep = (ms: number) => sleep(clock, ms)
 
@@ -34,7 +34,7 @@ function createServerFixture({ actions = false } = {}) {
       hangAfterCrash(store[name] as never),
     ])
     const clientStore: LeaseStore = { ...store, ...Object.fromEntries(methods) }
-    const leases = createLeases({ store: clientStore, clock, holder, prefix: 'shop/', closeStore: false, onEvent() {} })
+    const leases = createLeases({ store: clientStore, clock, holder, prefix: 'shop/', closeStore: false })
     return Object.assign(leases, { crash: () => (hasCrashed = true) })
   }
 

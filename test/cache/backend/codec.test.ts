@@ -91,7 +91,7 @@ it.each([
   },
 )
 
-it('without a listener, uncacheable values print one warning with the path and the types option', async () => {
+it('uncacheable values print one warning with the path and the types option', async () => {
   const warnings = captureWarnings()
   const things = createCache({ clock: new VirtualClock() }).namespace('things', {
     load: () => ({ price: new Money() }),

@@ -235,7 +235,7 @@ describe('following an iterable', () => {
     expect(receivedRows).toEqual([{ value: expected }])
   })
 
-  it('without onEvent, a missing old row prints a warning, but only if its table has a handler', async () => {
+  it('a missing old row prints a warning, but only if its table has a handler', async () => {
     const warnings = captureWarnings()
     await using cache = createCache({ clock: new VirtualClock() })
 

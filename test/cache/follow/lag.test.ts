@@ -13,7 +13,7 @@ const MINUTE_MS = 60_000
 function setUp({ isShared = false } = {}) {
   const clock = new VirtualClock()
   const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
-  const context = new CacheContext({ clock, onEvent() {}, ...(isShared && { store }) })
+  const context = new CacheContext({ clock, ...(isShared && { store }) })
   onTestFinished(() => context.close())
 
   async function startFeed(...tables: string[]) {

@@ -260,11 +260,11 @@ it('a key whose check was slow is not checked again for 10 s', async () => {
   expect(users.stats.loads).toBe(3) // the miss, and two checks in 20 seconds
 })
 
-it('without onEvent, a stale entry prints a warning that does not contain its value', async () => {
+it('a stale entry prints a warning that does not contain its value', async () => {
   const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
   const { clock, forgetInvalidation } = setUp(
     { load: (id) => ({ id, version: 1, org: `secret ${clock.monoMs()}` }) },
-    { verifyRate: 1, onEvent: undefined as never },
+    { verifyRate: 1 },
   )
 
   await forgetInvalidation()

@@ -156,7 +156,7 @@ it('the lock timeout grows to 3 s for the retries of one locked row, but stays a
 it('after the Redis client has quit, close still saves, and rejects only if a set could not invalidate', async () => {
   const fixture = await createFixture()
   const firstCache = fixture.openCache()
-  const secondCache = createCache({ store: redisCacheStore(fixture.client), onEvent() {} })
+  const secondCache = createCache({ store: redisCacheStore(fixture.client) })
   await openItems(firstCache, fixture.pool, { everyMs: ONLY_AT_CLOSE }).set(1, 1)
   const secondItems = openItems(secondCache, fixture.pool, { everyMs: ONLY_AT_CLOSE, owner: 'second' })
   await fixture.client.quit()

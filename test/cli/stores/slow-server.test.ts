@@ -63,7 +63,7 @@ it.for(Object.entries({ postgres: startPostgres, ...(isSoak && SOAK_DEPLOYMENTS)
     // This holder bypasses the proxies. It holds the keys that the commands list, show and revoke.
     const directConnection = await openStoreUrl(buildUrl(toAddresses(servers)))
     await directConnection.ready?.()
-    const holder = createLeases({ store: directConnection.store, ttlMs: 120_000, drainMs: 0, onEvent() {} })
+    const holder = createLeases({ store: directConnection.store, ttlMs: 120_000, drainMs: 0 })
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
     onTestFinished(async () => {
       await holder.close().catch(() => {})

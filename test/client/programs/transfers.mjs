@@ -6,12 +6,11 @@ import pg from 'pg'
 import { args, printLine } from './client.mjs'
 import { connect } from './stores.mjs'
 
-setLogger({ warn() {}, error() {} }) // The tests cause failures on purpose.
+setLogger({ warn() {}, error() {} }) // A lease that is lost in a stall would print a warning.
 
 const [url, bankUrl, table, transferCount, ending] = args
 const { store, end } = await connect(url)
 const timing = { ttlMs: 3_000, callTimeoutMs: 1_000, waitMs: 40_000 }
-// Without a listener, a lease that is lost in a stall would print a warning.
 const leases = createLeases({ store, prefix: `${table}/`, ...timing })
 const bank = new pg.Pool({ connectionString: bankUrl, max: 1 })
 const fence = postgresFence()

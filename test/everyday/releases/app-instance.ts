@@ -59,8 +59,8 @@ export async function openInstance(root: string, holder: string, kind: StoreName
           { store: kind, storeUrls, mount: servers.members[0]?.mount },
           redis,
         )
-  const leases = api.createLeases({ store, holder, ttlMs: 120_000, callTimeoutMs: 30_000, onEvent() {} })
-  const cache = api.createCache({ store: api.redisCacheStore(redis), storeTimeoutMs: 30_000, onEvent() {} })
+  const leases = api.createLeases({ store, holder, ttlMs: 120_000, callTimeoutMs: 30_000 })
+  const cache = api.createCache({ store: api.redisCacheStore(redis), storeTimeoutMs: 30_000 })
 
   const recordsByStore: Partial<Record<StoreName, () => Records>> = {
     postgres: () => api.postgresRecords(pool),

@@ -175,7 +175,7 @@ it('a read that is buffered behind a hung command falls back to its loader after
   const { client } = connect()
   // `soon` never calls back, so the second read stays buffered while the first is in flight.
   const clock = Object.assign(new VirtualClock(), { soon: () => {} })
-  const { cache, items } = await openWarmCache(client, { clock, storeTimeoutMs: 500, onEvent: () => {} })
+  const { cache, items } = await openWarmCache(client, { clock, storeTimeoutMs: 500 })
   client.blpop(uniqueName(), 0).catch(() => {}) // Blocks the connection.
 
   const values: unknown[] = []

@@ -35,7 +35,7 @@ export async function expectBoundedResources({
 }: ResourceSubject): Promise<void> {
   const onWaitingByKey = new Map<string, () => void>()
   const store = await createStore()
-  const holder = createLeases({ store: await createStore(), ...LONG_DURATIONS, onEvent() {} })
+  const holder = createLeases({ store: await createStore(), ...LONG_DURATIONS })
   const waiter = createLeases({
     store,
     ...LONG_DURATIONS,

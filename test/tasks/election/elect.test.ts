@@ -162,11 +162,11 @@ it.each([
   expect(cluster.events('work-failed')).toHaveLength(eventCount)
 })
 
-it("without an onEvent listener, a leader's failure is printed as a warning", async () => {
+it("a leader's failure is printed as a warning", async () => {
   const emitWarning = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
   onTestFinished(() => emitWarning.mockRestore())
 
-  cluster.start({ onEvent: undefined }).leases.elect('mailer', () => Promise.reject(new Error('broken')))
+  cluster.start().leases.elect('mailer', () => Promise.reject(new Error('broken')))
   await cluster.advance(100)
 
   expect(emitWarning.mock.calls.map(([message]) => message)).toEqual([
@@ -267,7 +267,7 @@ it('a candidate prints a warning and leads again after an error whose stack is a
   const warnings = captureWarnings()
   const work = vi.fn(() => Promise.reject(Object.assign(new Error('broken'), { stack: ['frame'] })))
 
-  cluster.start({ onEvent: undefined }).leases.elect('mailer', work)
+  cluster.start().leases.elect('mailer', work)
   await cluster.advanceUntil(() => work.mock.calls.length === 2)
 
   expect(warnings).toEqual([expect.stringContaining('failed: broken')])

@@ -31,7 +31,7 @@ function setUp() {
     detectProblems(await clock.advanceUntil(new HealthReader(getClientContext({ leases: createClient() })).read()))
 
   const network = faultyStore(createStore(), { clock })
-  const leases = createLeases({ store: network, clock, onEvent() {} })
+  const leases = createLeases({ store: network, clock })
   return { clock, network, leases, createClient, checkFromNewClient }
 }
 

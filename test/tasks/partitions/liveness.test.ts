@@ -116,10 +116,7 @@ it('the previous owner takes a partition back if a long-standing member gets it 
 it('a hung call blocks a move with a warning, other ids are still served, and the move follows when it ends', async () => {
   const warnings = captureWarnings()
   const prepared: number[] = []
-  const owner = startMember(
-    { prepare: ({ partition }) => prepared.push(partition) },
-    cluster.start({ onEvent: undefined }),
-  )
+  const owner = startMember({ prepare: ({ partition }) => prepared.push(partition) }, cluster.start())
   const { endCalls, results } = await startHungCalls(owner.partitions)
 
   // The move is cancelled after `drainMs`, and the owner prepares partition 1 again for a new term.
@@ -172,7 +169,7 @@ it('with forceMoves, the next owner takes over after drainMs, and the hung call 
 
 it('a call that blocks its id for a minute causes a warning, but a long queue of shorter calls does not', async () => {
   const warnings = captureWarnings()
-  const { partitions, process } = startMember({}, cluster.start({ onEvent: undefined }))
+  const { partitions, process } = startMember({}, cluster.start())
   await cluster.advanceUntil(() => partitions.owned.length === 2)
 
   // The third call waits for 70 s, but behind two different calls.

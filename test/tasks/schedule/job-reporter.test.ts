@@ -24,7 +24,7 @@ const warningsWithCode = (code: string): string[] => warnings.filter((line) => l
 
 /** Starts a process that prints its warnings, and waits long enough for it to start or restart the run. */
 async function startWorker(options: ScheduleOptions): Promise<ReturnType<TenantCluster['startWorker']>> {
-  const node = cluster.startWorker(options, { onEvent: undefined })
+  const node = cluster.startWorker(options)
   await cluster.advance(70 * SECOND)
   return node
 }
@@ -101,7 +101,7 @@ it('the warning about a failed run gives the command to repeat it, and says that
   cluster.runMs = SECOND
   cluster.shouldFail = () => true
 
-  await startWorker({})
+  await startWorker()
 
   expect(warningsWithCode('WORK_FAILED')).toEqual([
     expect.stringMatching(/holdfast run-now .*fence does not stop a repeat/),

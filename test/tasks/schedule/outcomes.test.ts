@@ -26,8 +26,6 @@ const workFor =
 const hangOnFirstStart: Work = () => starts.length === 1 && new Promise(() => {})
 
 const advanceToMinute = (minute: number) => cluster.advance(minute * MINUTE - cluster.time.nowMs)
-/** A client without an event listener prints its warnings. */
-const startPrintingNode = () => cluster.start({ onEvent: undefined })
 
 const scheduledMinutes = () => starts.map(({ minute }) => minute)
 const interruptionReasons = () => cluster.events('run-interrupted').map(({ because }) => because)
@@ -84,8 +82,8 @@ it('list shows a stopped schedule in key order under its name, and keeps locks t
 
 it('a healthy job prints no warning, even if a process shuts down between two runs', async () => {
   const warnings = captureWarnings()
-  const firstWorker = startWorker(workFor(20_000), {}, startPrintingNode())
-  startWorker(workFor(20_000), {}, startPrintingNode())
+  const firstWorker = startWorker(workFor(20_000), {}, cluster.start())
+  startWorker(workFor(20_000), {}, cluster.start())
 
   await advanceToMinute(2.5)
   await cluster.advanceUntilSettled(firstWorker.leases.close())
@@ -98,7 +96,7 @@ it('a healthy job prints no warning, even if a process shuts down between two ru
 it('a failed run is recorded, and its warning has the chain of causes and the command that reruns it', async () => {
   const warnings = captureWarnings()
   const fail = () => Promise.reject(new Error('fetch failed', { cause: new Error('certificate has expired') }))
-  startWorker(fail, {}, startPrintingNode())
+  startWorker(fail, {}, cluster.start())
 
   await advanceToMinute(1.5)
 
@@ -127,11 +125,11 @@ it('a single process whose runs keep failing still starts every run, even with m
 
 it('a run that close interrupts prints a warning, is recorded as interrupted, and is not repeated', async () => {
   const warnings = captureWarnings()
-  const { leases } = startWorker(workFor(20_000), {}, startPrintingNode())
+  const { leases } = startWorker(workFor(20_000), {}, cluster.start())
   await advanceToMinute(1.1)
 
   await cluster.advanceUntilSettled(leases.close())
-  startWorker(workFor(1), {}, startPrintingNode())
+  startWorker(workFor(1), {}, cluster.start())
   await advanceToMinute(1.9)
 
   expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_RUN_INTERRUPTED: the run of "report" .* shut down/)])
@@ -179,7 +177,7 @@ it('with restartInterrupted, a run finishes although five shutdowns in a row int
 it('a run that maxHoldMs interrupts three times is given up, with one warning', async () => {
   const warnings = captureWarnings()
   for (let i = 0; i < 2; i++)
-    startWorker(workFor(HOUR), { everyMs: HOUR, restartInterrupted: true, maxHoldMs: MINUTE }, startPrintingNode())
+    startWorker(workFor(HOUR), { everyMs: HOUR, restartInterrupted: true, maxHoldMs: MINUTE }, cluster.start())
 
   await advanceToMinute(90)
 
@@ -366,14 +364,14 @@ it('each run that comes due during a hung run is reported as skipped right away,
   expect(cluster.events('run-skipped')).toHaveLength(3)
 
   const warnings = captureWarnings()
-  startPrintingNode().leases.schedule('other', MINUTE, () => new Promise(() => {}))
+  cluster.start().leases.schedule('other', MINUTE, () => new Promise(() => {}))
   await advanceToMinute(6.01)
   expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_RUN_SKIPPED: the run of "other" .* still in progress/)])
 })
 
 it('with maxHoldMs, a hung run is reported, and its process continues with later runs', async () => {
   const warnings = captureWarnings()
-  startWorker(hangOnFirstStart, { maxHoldMs: 30_000 }, startPrintingNode())
+  startWorker(hangOnFirstStart, { maxHoldMs: 30_000 }, cluster.start())
 
   await advanceToMinute(4.5)
 

@@ -39,7 +39,7 @@ it.each([30 * MINUTE, 2 * HOUR, -30 * MINUTE, -2 * HOUR])(
     const correctWorker = startWorker(MINUTE)
     await advanceToMinute(1.5)
 
-    // It has no listener, so it prints warnings, and the cluster's events come only from the correct machines.
+    // It has no listener, so the cluster's events come only from the correct machines.
     const skewedWorker = startWorker(MINUTE, cluster.start({ aheadMs, onEvent: undefined }))
     await advanceToMinute(3.5)
     await cluster.advanceUntilSettled(correctWorker.leases.close())

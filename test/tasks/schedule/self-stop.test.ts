@@ -7,7 +7,7 @@ import { MINUTE, ObservedCluster } from '../health/observed-cluster.js'
 async function runJob(work: (run: CurrentRun, task: Task) => unknown) {
   const warnings = captureWarnings()
   const cluster = new ObservedCluster()
-  const task: Task = cluster.start({ onEvent: undefined }).leases.schedule('job', MINUTE, (run) => work(run, task))
+  const task: Task = cluster.start().leases.schedule('job', MINUTE, (run) => work(run, task))
   await cluster.advanceTo(3.5 * MINUTE)
   return { warnings, runs: (await cluster.readTaskStatus('schedule')).runs }
 }

@@ -17,7 +17,7 @@ function setUp() {
     const options = { clock: createSkewedClock(clock, { aheadMs }), random: seededRandom(++processCount) }
     const processApi = knowsServerTime ? { ...api, serverTimeMs: clock.wallMs() } : api
     const store = kubernetesStore(processApi, { namespace: 'default', ...options })
-    return createLeases({ store, ...options, onEvent() {} })
+    return createLeases({ store, ...options })
   }
 
   /** Returns whether the acquire succeeds, and how long it takes. */

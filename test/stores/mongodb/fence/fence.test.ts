@@ -112,7 +112,7 @@ it('ten transactions of a new holder use at most two connections while they wait
   const key = uniqueName()
   const clock = new VirtualClock()
   const db = fixture.connect({ monitorCommands: true })
-  const fence = mongodbFence(db, { [RESPONSE_CLOCK_OPTION]: clock, onEvent() {} } as object)
+  const fence = mongodbFence(db, { [RESPONSE_CLOCK_OPTION]: clock } as object)
   await fence.transaction(makeGrant(key, 1))
 
   let connectionsInUse = 0

@@ -11,7 +11,7 @@ describe.runIf(SOAK)('on three members', () => {
   const fixture = mongodbFixtureForSuite(() => MongodbServer.startReplicaSet([{}, { priority: 0 }, { priority: 0 }]))
 
   it('one process renews 1,000 leases with the default TTL, and loses none', async () => {
-    const leases = createLeases({ store: mongodbStore(fixture.connect()), onEvent() {} })
+    const leases = createLeases({ store: mongodbStore(fixture.connect()) })
     fixture.defer(() => leases.close())
     const acquired = await Promise.all(
       Array.from({ length: 1_000 }, (_, n) => leases.acquire(`k${n}`, { waitMs: 60_000 })),

@@ -156,7 +156,7 @@ describe('without contention', () => {
 
   it("admit succeeds if the gap for its marks stays locked until the application's lock timeout", async () => {
     const { table } = await setUpFence()
-    const fence = mysqlFence({ table, onEvent() {} })
+    const fence = mysqlFence({ table })
     await fence.transaction(fixture.sharedPool, grantWith(1))
 
     // The keys of marks begin with the byte FF. Locking this missing key locks their gap, but not the resource's row.

@@ -27,8 +27,8 @@ type RunFenced = (grant: Grant, work?: (tx: MysqlFenceConnection) => Promise<unk
 
 const itInSoak = it.runIf(SOAK)
 
-const fence = mysqlFence({ onEvent() {} })
-const concurrentFence = mysqlFence({ concurrent: true, onEvent() {} })
+const fence = mysqlFence()
+const concurrentFence = mysqlFence({ concurrent: true })
 
 const LOCK_WAIT_TIMEOUT_ERRNO = 1205
 /** A group reports this if it has rolled a transaction back for one of another member just before the commit. */

@@ -32,7 +32,7 @@ it.concurrent.for(SQL_MODES)('with sql_mode "%s", every method of the fence work
   const store = mysqlStore(pool)
   onTestFinished(() => store.close().then(() => pool.end()))
   // With an idle limit of 1 ms, a new holder terminates an idle transaction without a long wait.
-  const options = { concurrent: true, onEvent() {}, [IDLE_LIMIT_OPTION]: 1 }
+  const options = { concurrent: true, [IDLE_LIMIT_OPTION]: 1 }
   const fence = mysqlFence(options)
 
   // `transaction` admits a higher token and the same grant again, and rejects a lower token and another claim.

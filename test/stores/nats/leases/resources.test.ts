@@ -103,7 +103,7 @@ it('a user who may not delete consumers can wait and list', async () => {
 it('closing the connection during a wait rejects only that wait', async () => {
   const { connection, store, countConsumers } = await setUp('disconnected')
   await store.acquire(holderRequest)
-  const leases = createLeases({ store, onEvent() {} })
+  const leases = createLeases({ store })
   const waiting = leases.acquire('k', { waitMs: 600_000, retry: () => 100 }).catch((error) => error)
   await expect.poll(countConsumers).toBe(1)
 

@@ -38,7 +38,7 @@ it('with the pool that the docs recommend, leases recover from half-open connect
   const pool = new pg.Pool({ ...documentedOptions, connectionString: url }).on('error', () => {})
   const store = postgresStore(pool)
   await store.install()
-  const leases = createLeases({ store, callTimeoutMs: 500, onEvent() {} })
+  const leases = createLeases({ store, callTimeoutMs: 500 })
   onTestFinished(() => leases.close().then(() => pool.end()))
 
   let keyCount = 0
@@ -69,7 +69,7 @@ it('with postgres.js, the timeout error on a half-open connection recommends pg'
   await store.inspect('key') // opens the connection
 
   proxy.halfOpen('server')
-  const leases = createLeases({ store, callTimeoutMs: 200, onEvent() {} })
+  const leases = createLeases({ store, callTimeoutMs: 200 })
 
   await expect(leases.tryHold('key', () => {})).rejects.toThrow(/gone silent.*Pool of pg/)
   await expect(store.inspect('key', { timeoutMs: 100 })).rejects.toThrow(/gone silent.*Pool of pg/)

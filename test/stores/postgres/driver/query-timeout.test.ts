@@ -22,7 +22,7 @@ import {
 import { acquireOrThrow, captureError, HOUR_MS, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 const fixture = PostgresFixture.forSuite()
-const fence = postgresFence({ onEvent() {} })
+const fence = postgresFence()
 let records: ReturnType<typeof postgresRecords>
 
 beforeAll(async () => {

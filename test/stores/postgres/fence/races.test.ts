@@ -21,8 +21,7 @@ const ROW_LOCK_WAIT = 'transactionid ShareLock'
 const fixture = PostgresFixture.forSuite()
 
 /** Each call has a new fence, which remembers no token. On a slow machine, it may report its wait. */
-const admit = (tx: PostgresTransaction, grant: Grant, options: object = {}) =>
-  postgresFence({ onEvent() {}, ...options }).admit(tx, grant)
+const admit = (tx: PostgresTransaction, grant: Grant, options: object = {}) => postgresFence(options).admit(tx, grant)
 
 /** Returns two grants for a new key. The fence has already stored the token of `oldGrant`. */
 async function setUpGrants(): Promise<{ oldGrant: Grant; newGrant: Grant }> {

@@ -23,7 +23,7 @@ async function saveTwoValues(pool: pg.Pool, save: Save): Promise<number[]> {
     everyMs: 10,
     save: (tx, [entry]) => save(tx, `insert into ${table} values (${entry?.[1]})`, ++callCount),
   })
-  const cache = createCache({ onEvent() {} })
+  const cache = createCache()
   const values = cache.namespace(table, { load: (_: number) => 0, writeBehind })
 
   const selectUnsaved = () => pool.query('select from holdfast_journal where namespace = $1', [table])

@@ -7,7 +7,7 @@ import { createVirtualQuorum, NODE_TIMEOUT_MS } from '../virtual-quorum.js'
 
 const LATE_MS = 80
 const CALL_TIMEOUT_MS = 2_000
-const LEASES_OPTIONS = { ttlMs: 60_000, callTimeoutMs: CALL_TIMEOUT_MS, onEvent() {} }
+const LEASES_OPTIONS = { ttlMs: 60_000, callTimeoutMs: CALL_TIMEOUT_MS }
 
 /**
  * Three processes call `tryHold` concurrently, and split the vote, because each reaches a different node first. The

@@ -11,7 +11,6 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { getClientKind } from '../clients.js'
 import {
   createLockProbe,
-  noop,
   openConnection,
   RECOVERY_TIMEOUT_MS,
   startProxy,
@@ -29,7 +28,7 @@ async function readAfterFailover(clientName: string, createCacheStore: typeof re
   const connection = openConnection(() => getClientKind(clientName).create.standalone(port), test)
 
   // This clock stands still, so the cache keeps trusting the status that it has read.
-  const cache = createCache({ store: createCacheStore(connection), clock: new VirtualClock(), onEvent: noop })
+  const cache = createCache({ store: createCacheStore(connection), clock: new VirtualClock() })
   let row = 'stale'
   const users = cache.namespace('users', { ttlMs: 600_000, load: (_: number) => row })
   await users.get(1)

@@ -43,7 +43,7 @@ const connectTo = (clientName: string, port: number, test: TestContext) =>
 function createAllFeaturesProbe(connection: RedisConnection, test: TestContext, hashTag = ''): () => Promise<boolean> {
   const takeLock = createLockProbe(redisStore(connection, { prefix: `${hashTag}lock:` }), test)
   const records = redisRecords(connection, { prefix: `${hashTag}record:` })
-  const cache = createCache({ store: redisCacheStore(connection), onEvent: noop })
+  const cache = createCache({ store: redisCacheStore(connection) })
   test.onTestFinished(() => cache.close().catch(noop))
   let loads = 0
   const rows = cache.namespace('rows', { load: (_: string) => ++loads })

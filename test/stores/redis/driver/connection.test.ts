@@ -162,7 +162,7 @@ describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () 
 
     // A waiter makes the store open its Pub/Sub connection too.
     await acquireOrThrow(store, 'key', 'a')
-    const leases = createLeases({ store, onEvent: noop })
+    const leases = createLeases({ store })
     test.onTestFinished(() => leases.close().catch(noop))
     leases.acquire('key', { waitMs: HOUR_MS }).catch(noop)
     await waitUntil('the subscription', async () => (await redisCli(server.port, 'pubsub', 'channels')) !== '')

@@ -52,7 +52,7 @@ describe.concurrent.each(clientKinds)('with $name', (kind) => {
   it('a contended lock never has two holders, and every process gets it again after the faults', async (test) => {
     const { connections, repeatDuringFaults } = await startProcesses(kind, test)
     const clients = connections.map((connection) =>
-      createLeases({ store: redisStore(connection), ttlMs: HOUR_MS, callTimeoutMs: 500, onEvent: noop }),
+      createLeases({ store: redisStore(connection), ttlMs: HOUR_MS, callTimeoutMs: 500 }),
     )
     test.onTestFinished(async () => {
       await Promise.allSettled(clients.map((leases) => leases.close({ drainMs: 0 })))

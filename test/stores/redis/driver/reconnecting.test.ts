@@ -153,7 +153,7 @@ describe.concurrent('with a plain client', { timeout: 4 * RECOVERY_TIMEOUT_MS },
       const { client, close } = await getClientKind(clientName).standalone(endpoint.proxy.port)
       const store = redisStore(client as RedisClient, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS })
 
       // The plain client stays half-open, so the test avoids it. It never releases, and it asks for the kind of lease
       // that stores a task's record, whose grant needs no check for a restart.
@@ -178,7 +178,7 @@ describe.concurrent('with a plain client', { timeout: 4 * RECOVERY_TIMEOUT_MS },
     const client = await connect(`redis://127.0.0.1:${(await startProxy(route, test)).port}`, test)
     const store = redisStore(client, { replicas: 1 })
     test.onTestFinished(() => store.close())
-    const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
+    const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS })
     await store.inspect('connected')
 
     // An acquire opens the connection for WAIT, which hangs in the slow proxy.
@@ -211,7 +211,7 @@ describe.concurrent('with a plain client', { timeout: 4 * RECOVERY_TIMEOUT_MS },
       })
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS })
       await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'at first')
 
       endpoint.silence()
@@ -232,7 +232,7 @@ describe.concurrent('with a plain client', { timeout: 4 * RECOVERY_TIMEOUT_MS },
       const { client, close } = await getClientKind(clientName).sentinel(replication)
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
-      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS, onEvent: noop })
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: HOUR_MS })
       await waitForSuccess(() => leases.tryAcquire(uniqueName()), 'at first')
 
       endpoint.silence()

@@ -50,7 +50,7 @@ export function openConnection(create: () => RedisClient, { onTestFinished }: Te
 
 /** Returns a function that acquires and releases a new lock, to check whether the store works. */
 export function createLockProbe(store: LeaseStore, test: TestContext, callTimeoutMs = 1_000): () => Promise<unknown> {
-  const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS, onEvent: noop })
+  const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS })
   test.onTestFinished(() => leases.close().catch(noop))
   return () => leases.tryAcquire(uniqueName()).then((lease) => lease?.release())
 }

@@ -19,7 +19,7 @@ async function createStoreWithoutChannels(kind: ClientKind) {
 
 it.each(clientKinds)('with $name and no channels, a released lock goes to the waiter, which polls', async (kind) => {
   const store = await createStoreWithoutChannels(kind)
-  const createClient = () => createLeases({ store, ttlMs: HOUR_MS, onEvent() {} })
+  const createClient = () => createLeases({ store, ttlMs: HOUR_MS })
   const [holder, waiter] = [createClient(), createClient()]
   onTestFinished(() => waiter.close({ drainMs: 0 }).catch(() => {}))
   const key = uniqueName()

@@ -51,7 +51,7 @@ async function expectRenewedAndReleased(store: LeaseStore, key: string, claim: s
 describe.each(STORES)('on %s', (storeName, createStore) => {
   function setUp() {
     const store = createStore()
-    const leases = createLeases({ store, ttlMs: 60_000, callTimeoutMs: 20_000, onEvent: () => {} })
+    const leases = createLeases({ store, ttlMs: 60_000, callTimeoutMs: 20_000 })
     onTestFinished(() => leases.close())
     return { store, leases }
   }

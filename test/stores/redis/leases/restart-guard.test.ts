@@ -44,7 +44,7 @@ describe.concurrent.each(clientKinds)('with $name', (kind) => {
     const holderProxy = await startProxy(server, test)
     const [holder, waiter] = [holderProxy, server].map(({ port }) => {
       const store = redisStore(openConnection(() => kind.create.standalone(port), test))
-      const leases = createLeases({ store, ttlMs: 8_000, onEvent: noop })
+      const leases = createLeases({ store, ttlMs: 8_000 })
       test.onTestFinished(() => leases.close({ drainMs: 0 }).catch(noop))
       return leases
     })
@@ -130,7 +130,7 @@ describe.concurrent('after a restart', () => {
   it('a failed tryAcquire names the cause and the remedy, and leaves the key free', async (test) => {
     const { store } = await openStoreAndRestart(test)
     await acquireAfterOutage(store)
-    const leases = createLeases({ store, ttlMs: HOUR_MS, onEvent: noop })
+    const leases = createLeases({ store, ttlMs: HOUR_MS })
     test.onTestFinished(() => leases.close())
 
     await test.expect(leases.tryAcquire('report')).rejects.toMatchObject({

@@ -8,7 +8,7 @@ import { HOURLY_AT_10, TenantCluster } from './tenant-cluster.js'
 
 let cluster: TenantCluster
 beforeEach(() => {
-  captureWarnings() // an empty list warns despite the listener
+  captureWarnings() // silences the warning about the empty list
   cluster = new TenantCluster()
   cluster.upsertEntries(HOURLY_AT_10, 1, 2)
 })

@@ -5,7 +5,6 @@ import { captureWarnings } from '../../../core/capture-warnings.js'
 import { MINUTE } from '../../health/observed-cluster.js'
 import { HOURLY_AT_10, TenantCluster } from './tenant-cluster.js'
 
-const NO_LISTENER = { onEvent: undefined }
 const INVALID_CRON = 'at noon'
 const range = (count: number): number[] => Array.from({ length: count }, (_, id) => id)
 
@@ -20,7 +19,7 @@ it('one warning counts the invalid rows and names the first 100, and only new id
   const warnings = watchWarnings('LIST_BROKEN')
   cluster.upsertEntries(INVALID_CRON, ...range(120))
 
-  cluster.startWorker({}, NO_LISTENER)
+  cluster.startWorker()
   await cluster.advance(3 * MINUTE)
   const quotedIds = range(100).map((id) => `"${id}"`)
   expect(warnings()).toEqual([expect.stringContaining(`120 entries do not run: ${quotedIds.join(', ')} and 20 more. `)])
@@ -61,7 +60,7 @@ it('each time that a list becomes empty, one warning says how long the records a
   const warnings = watchWarnings('LIST_EMPTY')
 
   // An empty list is normal in a new application.
-  const { refresh } = cluster.startWorker({}, NO_LISTENER)
+  const { refresh } = cluster.startWorker()
   await cluster.advance(3 * MINUTE)
   expect(warnings()).toEqual([])
 
@@ -77,7 +76,7 @@ it('each time that a list becomes empty, one warning says how long the records a
   }
 })
 
-it('a process that starts with an empty list warns once if the store has records, even with a listener', async () => {
+it('a process that starts with an empty list warns once if the store has records', async () => {
   const cluster = new TenantCluster()
   const warnings = watchWarnings('LIST_EMPTY')
   cluster.upsertEntries(HOURLY_AT_10, 1, 2)

@@ -34,7 +34,7 @@ export class TenantCluster extends ObservedCluster {
   runMs = SECOND
   shouldFail: (run: EntryRun) => boolean = () => false
   readonly runs: RecordedRun[] = []
-  /** The workers' events that would print a warning if there were no listener. */
+  /** The workers' events that come with a warning. */
   readonly warningEvents: LeaseEvent[] = []
   peakConcurrency = 0
 

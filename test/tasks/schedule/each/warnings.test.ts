@@ -1,11 +1,9 @@
-// The warnings that `retryFailed` and `scheduleEach` print if the client has no event listener, in virtual time.
+// The warnings that `retryFailed` and `scheduleEach` print, in virtual time.
 import { expect, it } from 'vitest'
 import { fixed } from '../../../../src/index.js'
 import { captureWarnings } from '../../../core/capture-warnings.js'
 import { MINUTE } from '../../health/observed-cluster.js'
 import { HOURLY_AT_10, TenantCluster } from './tenant-cluster.js'
-
-const NO_LISTENER = { onEvent: undefined }
 
 it("a failed attempt's warning announces the next attempt, and the last one gives a rerun command", async () => {
   const cluster = new TenantCluster()
@@ -13,7 +11,7 @@ it("a failed attempt's warning announces the next attempt, and the last one give
   cluster.upsertEntries(HOURLY_AT_10, 1)
   cluster.shouldFail = () => true
 
-  cluster.startWorker({ retryFailed: fixed({ delayMs: 2 * MINUTE, maxAttempts: 2 }) }, NO_LISTENER)
+  cluster.startWorker({ retryFailed: fixed({ delayMs: 2 * MINUTE, maxAttempts: 2 }) })
   await cluster.advanceTo(15 * MINUTE)
 
   expect(warnings).toEqual([
@@ -30,7 +28,7 @@ it('the warning about a run that is skipped while it waits for a permit advises 
   cluster.upsertEntries('11,12 * * * *', 'short')
   cluster.runMs = 3 * MINUTE
 
-  cluster.startWorker({ limit: 1 }, NO_LISTENER)
+  cluster.startWorker({ limit: 1 })
   await cluster.advanceTo(14 * MINUTE)
 
   expect(warnings).toEqual([expect.stringMatching(/"sync:short" for \S+00:11.*waiting for a permit.*Raise limit/)])
@@ -40,7 +38,7 @@ it('the warnings about an outage during a wait for a permit blame the store, not
   const cluster = new TenantCluster()
   const warnings = captureWarnings()
   cluster.upsertEntries('11,12 * * * *', 'short')
-  const { network } = cluster.startWorker({ limit: 1 }, NO_LISTENER)
+  const { network } = cluster.startWorker({ limit: 1 })
   await cluster.advanceTo(10.9 * MINUTE)
 
   network.always('any', { dropBefore: 'error' })
@@ -59,7 +57,7 @@ it('the warning about a run that is too long for finishOnShutdown advises raisin
   const warnings = captureWarnings()
   cluster.upsertEntries(HOURLY_AT_10, 'long')
   cluster.runMs = 3 * MINUTE
-  const { leases } = cluster.startWorker({ finishOnShutdown: true }, NO_LISTENER)
+  const { leases } = cluster.startWorker({ finishOnShutdown: true })
   await cluster.advanceTo(11 * MINUTE)
 
   await cluster.advanceUntilSettled(leases.close())
@@ -71,7 +69,7 @@ it('an invalid entry warns once, and a failing list warns once a minute without 
   const cluster = new TenantCluster()
   const warnings = captureWarnings()
   cluster.upsertEntries('at noon', 7)
-  cluster.startWorker({}, NO_LISTENER)
+  cluster.startWorker()
   await cluster.advanceTo(2.25 * MINUTE)
 
   cluster.list = () => Promise.reject(new Error('no connection to postgres://app:secret@db'))
