@@ -2,6 +2,7 @@
 import { EventEmitter } from 'node:events'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { createCache } from '../../src/cache/index.js'
+import { appendScript } from '../../src/core/log-text.js'
 import { type ClientOptions, createLeases, type Logger, scheduleEach, setLogger } from '../../src/index.js'
 import { installShutdown } from '../../src/shutdown/shutdown-on-signals.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -178,6 +179,15 @@ describe('text from users', () => {
     await clock.advance(MINUTE_MS + 1_000)
 
     expect(logged.warn).toEqual([expect.stringContaining('"sync:acme\\u{2028}\\u{202e}"')])
+  })
+
+  it("a script that Holdfast wrote keeps its lines, even if a user's error quotes it", async () => {
+    const script = 'create function f() as $$\nbegin end $$;'
+    const advice = appendScript('run this SQL', script)
+
+    await failJob(new Error(`${advice}\n${FORGED_ENTRY}`))
+
+    expect(logged.warn[0]).toContain(`failed: run this SQL:\n${script}\\u{a}${FORGED_ENTRY}`)
   })
 
   it('an error during a shutdown is escaped', async () => {

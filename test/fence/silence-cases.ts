@@ -6,7 +6,7 @@ import { FenceResponseTimeouts, RESPONSE_CLOCK_OPTION } from '../../src/fence/re
 import type { FenceEvent } from '../../src/fence/wait-monitor.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { captureWarnings } from '../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../core/capture-warnings.js'
 import { ServerProxy } from '../servers/address.js'
 import { waitUntil } from '../servers/waiting.js'
 
@@ -152,7 +152,7 @@ export function defineSilenceTests(target: SilenceTarget): void {
 
   it("the function's statements and the commit have no timeout, and a slow commit warns after 20 seconds", async () => {
     const { clock, address, client, grant } = await createSilenceFixture(target)
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
 
     const stallingSelect = address.stallAt(/select 42/)
     const call = client.transaction(grant, async (query) => (await query('select 42')) && 'committed')

@@ -1,7 +1,7 @@
 // Simulates every pair of the cache's options and features (see pairs.ts), and checks that the cache keeps its
 // guarantees with both. HOLDFAST_SOAK=1 adds seeds and load.
 import { expect, it } from 'vitest'
-import { captureWarnings } from '../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../core/capture-warnings.js'
 import { pairs, REJECTED_PAIRS, WARNED_PAIRS } from './features.js'
 import { simulatePair } from './pairs.js'
 
@@ -15,7 +15,7 @@ it.each(pairs.map((pair, index) => [pair.join(' + '), pair, index] as const))(
     if (REJECTED_PAIRS.includes(name))
       return expect(simulatePair(pair, 0, READ_EVERY_MS)).rejects.toThrow('cannot be used with')
 
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     // Starting at the pair's index gives the pairs different seeds.
     for (let seed = index; seed < index + SEEDS_PER_PAIR; seed++) {
       const { violations, checkedReads } = await simulatePair(pair, seed, READ_EVERY_MS)

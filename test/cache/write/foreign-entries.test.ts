@@ -6,7 +6,7 @@ import type { CacheOptions, NamespaceOptions } from '../../../src/cache/index.js
 import { systemClock } from '../../../src/core/clock.js'
 import { postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
-import { captureWarnings } from '../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../core/capture-warnings.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { openCache, range } from '../helpers.js'
 import { type CacheFixture, NO_EXPIRY, useServers } from '../patterns/fixture.js'
@@ -76,7 +76,7 @@ it.each<[string, Release, Release]>([
   'a release that cannot decode a value written with %s leaves it in the journal, warns, and waits for its save',
   async (requirement, writerRelease, readerRelease) => {
     const fixture = await createFixture()
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     const writer = startRelease(fixture, writerRelease)
     await writer.items.set(1, (writerRelease.types ? new Count(7) : { n: 7 }) as never)
 

@@ -8,7 +8,7 @@ import { systemClock } from '../../../src/core/clock.js'
 import { type PostgresJournalOptions, postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { captureWarnings } from '../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent, isNotRepeatCount } from '../../core/capture-warnings.js'
 import { createSkippingClock } from '../../servers/skipping-clock.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { createPgPool } from '../../stores/postgres/clients.js'
@@ -106,7 +106,7 @@ it('a journal entry of Holdfast 0.2, which has no owner, is read and saved', asy
 
 it('unsaved entries of another prefix cause a warning at startup, and those of another owner once old', async () => {
   const fixture = await createFixture()
-  const warnings = captureWarnings()
+  const warnings = captureWarnings(hasNoEvent)
   // A cache in memory has no prefix, so the owner of its entry is "@public".
   await openItems(openCache(), fixture.pool, { everyMs: ONLY_AT_CLOSE }).set(1, 7)
   const openRedisCache = (options: JournalOptions) => {
@@ -173,8 +173,9 @@ it('after the Redis client has quit, close still saves, and rejects only if a se
 
 it('a locked row blocks only its own key, causes a warning, and is saved once it is unlocked', async () => {
   const fixture = await createFixture()
-  const warnings = captureWarnings()
-  const cache = createCache()
+  const warnings = captureWarnings(isNotRepeatCount)
+  // With its own clock, the warning does not count as a repeat of an earlier test's.
+  const cache = createCache({ clock: { ...systemClock } })
   onTestFinished(() => cache.close())
   const items = openItems(cache, fixture.pool)
   const lockHolder = await lockRow(fixture, 5)

@@ -1,6 +1,8 @@
 // Turns a failed API request into a StoreError that says whether it may have been applied, and what to do.
+
 import { messageOf } from '../../../core/causes.js'
 import { StoreError } from '../../../core/errors.js'
+import { appendScript } from '../../../core/log-text.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
 import { kubernetesRole } from '../leases/role.js'
 
@@ -150,7 +152,10 @@ function responseAdvice({ code, causes, kind, message }: ErrorResponse, { verb, 
     if (UNCOUNTED_QUOTA.test(message)) return 'a quota of the namespace has not been counted yet: try again later'
     return causes.includes('NamespaceTerminating')
       ? `the namespace is being deleted: use another`
-      : `the permission to ${verb} leases is missing; bind this Role to the account:\n${kubernetesRole({ namespace })}`
+      : appendScript(
+          `the permission to ${verb} leases is missing; bind this Role to the account`,
+          kubernetesRole({ namespace }),
+        )
   }
   if (code === 404)
     return kind === 'namespaces'

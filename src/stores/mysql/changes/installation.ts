@@ -3,6 +3,7 @@
 //
 // Migrations and restores drop these objects, or leave the triggers outdated. `repair` runs when a cache starts to
 // follow the log (`start`), and again while the cache is following (`later`).
+
 import { addRecordedColumns, checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
 import { retryWhileLocked, warnOutdatedTriggers } from '../../../cache/follow/repair.js'
@@ -10,6 +11,7 @@ import { LOSS_RECORD } from '../../../cache/follow/sql-log.js'
 import type { TableInspection } from '../../../cache/follow/types.js'
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import { appendScript } from '../../../core/log-text.js'
 import { ManagedDatabase } from '../../shared/sql/database.js'
 import { createExecutor, type Executor } from '../../shared/sql/driver.js'
 import type { FeatureSchema } from '../../shared/sql/schema.js'
@@ -320,7 +322,8 @@ export class ChangeLogInstallation {
     const advice = 'Run this SQL as an administrator. The user needs SELECT, INSERT, DELETE and TRIGGER afterwards'
     const adminScript = `DELIMITER //\n${statements.join('//\n')}//`
     const reason = ((cause as Error).cause as Error).message
-    return new StoreError(`${reason}. ${advice}:\n${adminScript}`, { outcome: 'none', permanent: true, cause })
+    const message = appendScript(`${reason}. ${advice}`, adminScript)
+    return new StoreError(message, { outcome: 'none', permanent: true, cause })
   }
 }
 

@@ -13,7 +13,7 @@ import { WINDOW_MS } from '../../../../src/core/warnings.js'
 import { type MysqlChangesOptions, mysqlChanges } from '../../../../src/stores/mysql/index.js'
 import { openCacheWithRepairControl } from '../../../cache/follow/helpers.js'
 import { NO_EXPIRY } from '../../../cache/patterns/fixture.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import { MysqlServer } from '../../../servers/mysql.js'
 import { waitUntil } from '../../../servers/waiting.js'
 
@@ -230,7 +230,7 @@ it("a running follower that may list accounts replaces another user's triggers o
 })
 
 it('with a binary log, a user who may not replace outdated triggers keeps using them, and gets a warning', async () => {
-  const warnings = captureWarnings()
+  const warnings = captureWarnings(hasNoEvent)
   const admin = await resetDatabase()
   await openLog(admin)
   await admin.query('SET GLOBAL log_bin_trust_function_creators = 0; ALTER TABLE items ADD city TEXT')
@@ -238,11 +238,11 @@ it('with a binary log, a user who may not replace outdated triggers keeps using 
   const follower = await startFollower(await createUserPool(admin, 'ordinary'))
   await follower.updateAndWaitForCache(1)
 
-  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*CREATE TRIGGER/s)])
+  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*:\nDELIMITER.*CREATE TRIGGER/s)])
 })
 
 it('the warning about outdated triggers is not repeated when a later repair fails again', async () => {
-  const warnings = captureWarnings()
+  const warnings = captureWarnings(hasNoEvent)
   const admin = await resetDatabase()
   // Warnings are rate-limited per table, so this test has its own.
   await admin.query('CREATE TABLE people (id INT)')

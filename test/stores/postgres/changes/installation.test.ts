@@ -12,7 +12,7 @@ import { SlotStream } from '../../../../src/stores/postgres/changes/stream.js'
 import { type PostgresChangesOptions, postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { openCacheWithRepairControl } from '../../../cache/follow/helpers.js'
 import { type CacheFixture, NO_EXPIRY, useServers } from '../../../cache/patterns/fixture.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { createPgPool } from '../clients.js'
 
@@ -206,7 +206,7 @@ describe('the repair of a change log', () => {
   })
 
   it('an upgrade keeps the triggers, and warns only about roles that read the log by default privileges', async () => {
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     const fixture = await createFixture()
     await openLog(fixture)
     // `by_default` reads through default privileges, and `by_name` through an explicit grant. `peer` may also insert,
@@ -236,7 +236,7 @@ describe('the repair of a change log', () => {
   })
 
   it('a follower that may not repair warns of outdated triggers, and clears its cache if they are off', async () => {
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     const fixture = await createFixture()
     await openLog(fixture)
     await fixture.pool.query(
@@ -244,7 +244,7 @@ describe('the repair of a change log', () => {
     )
 
     const { cache, waitForItem } = await followItems(withRole(fixture, 'limited'))
-    expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*create or replace function/s)])
+    expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_TRIGGERS_OUTDATED: .*:\n.*create or replace function/s)])
 
     await fixture.pool.query('alter table items disable trigger user')
     expect(await runDoctor(fixture)).toMatch(/problem: disabled.*items/)
@@ -417,7 +417,7 @@ const childTableWarnings = (warnings: string[]) => warnings.filter((line) => lin
 
 it('neither a partition nor a child table that has a copy of the trigger causes a warning', async () => {
   const fixture = await createFixture()
-  const warnings = captureWarnings()
+  const warnings = captureWarnings(hasNoEvent)
   const startFollower = () =>
     openCacheWithRepairControl().follow(postgresChanges(fixture.pool), { split: () => {}, copied: () => {} })
 
@@ -435,7 +435,7 @@ it('neither a partition nor a child table that has a copy of the trigger causes 
 describe.each(['triggers', 'replication'] as const)('table inheritance, followed with %s', (from) => {
   it('a warning names the unfollowed child tables, and the parent is still followed', async () => {
     const fixture = await createFixture()
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     // Repeats of a warning are counted instead of printed, so each test has its own table.
     const parent = `parent_${from}`
     await fixture.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
@@ -451,7 +451,7 @@ describe.each(['triggers', 'replication'] as const)('table inheritance, followed
 
   it('the next repair warns about a child table that was added later', async () => {
     const fixture = await createFixture()
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     const parent = `later_${from}`
     await fixture.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
     const cache = openCacheWithRepairControl()
@@ -466,7 +466,7 @@ describe.each(['triggers', 'replication'] as const)('table inheritance, followed
 
   it('child tables that are followed too cause no warning, and their changes reach the handler', async () => {
     const fixture = await createFixture()
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     const changedIds: unknown[] = []
     await fixture.pool.query('create table old () inherits (items); insert into old values (100)')
     const handler = (row: ChangedRow) => changedIds.push(row.id)

@@ -4,7 +4,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { type PostgresChangesOptions, postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { openCache } from '../../../cache/helpers.js'
 import { useServers } from '../../../cache/patterns/fixture.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { createPgPool } from '../clients.js'
 
@@ -96,7 +96,7 @@ it("a role that owns no followed table cannot use the trigger's function", async
 })
 
 it('after a change of owner, an unprivileged follower starts silently, and the documented grant works', async () => {
-  const warnings = captureWarnings()
+  const warnings = captureWarnings(hasNoEvent)
   const { admin, other, follow, installAsAdministrator, expectNewPartitionFollowed } = await setUp()
   await installAsAdministrator()
   await admin.query(`alter table events owner to ${other.quoted}`)

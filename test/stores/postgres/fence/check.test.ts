@@ -14,7 +14,7 @@ import { deferred } from '../../../../src/core/deferred.js'
 import { IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { type FenceEvent, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { clientKinds, postgresJs3 } from '../clients.js'
 import { acquireOrThrow, captureError, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
@@ -123,7 +123,7 @@ it('with postgres.js 3, savepoints work after admit, and a statement is rejected
 })
 
 it('unguardable transactions of postgres.js 3 get no mark, and one warning advises an upgrade', async () => {
-  const warnings = captureWarnings()
+  const warnings = captureWarnings(hasNoEvent)
   const { sql } = openPostgresJs()
   const admitAndCountMarks = (tx: Parameters<typeof fence.admit>[0]) =>
     fence.admit(tx, makeGrant(uniqueName(), 'a')).then(countMarks)

@@ -5,7 +5,7 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type PostgresClient, postgresFence } from '../../../../src/stores/postgres/index.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import {
   createSilenceFixture,
   defineSilenceTests,
@@ -100,7 +100,7 @@ describe('with pg, a BEGIN that gets no response', () => {
     ['a connection that has just been released', 1, 1],
   ])('BEGIN has no timeout, and warns after 20 seconds, on %s', async (_, idleCount, poolSize) => {
     const { clock, address, client, grant, pool } = await setUpPool(idleCount, poolSize)
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
 
     const stalling = address.stallAt(BEGIN_STATEMENT)
     const earlierCheckout = idleCount > 0 ? pool.connect() : undefined

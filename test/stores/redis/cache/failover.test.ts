@@ -14,7 +14,7 @@ import {
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { LONG_TIMEOUT_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import {
   FAILOVER_TEST_TIMEOUT_MS,
   RedisCluster,
@@ -201,7 +201,7 @@ it(
 )
 
 it('one failover with twelve busy namespaces prints no warning about frequent clears', async () => {
-  const warnings = captureWarnings()
+  const warnings = captureWarnings(hasNoEvent)
   const endpoint = await startPrimaryEndpoint()
   const { cache, clock, link, receivedStatuses } = openProcess(
     await getClientKind('ioredis 6').standalone(endpoint.port),

@@ -7,7 +7,7 @@ import type { TransactionRecords } from '../../../../src/idempotency/contract.js
 import { KeyReusedError, onceInTransaction } from '../../../../src/idempotency/index.js'
 import type { Grant, LeaseStore } from '../../../../src/protocol/contract.js'
 import type { OrmObject } from '../../../../src/stores/shared/sql/orms.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import { OLD_TOKEN, OLDER_THAN_A_WEEK, RECENT_TOKEN } from '../../../fence/prune-cases.js'
 import { loadOrms, type OpenedOrm, type OrmName, type OrmOptions } from './opened-orm.js'
 
@@ -162,7 +162,7 @@ export function defineOrmTests(names: readonly OrmName[], subject: OrmSubject): 
 
     it(`onceInTransaction commits its record with the writes of ${name}, or neither`, async () => {
       const records = subject.createRecords(`records_${ormIndex}`)
-      const warnings = captureWarnings()
+      const warnings = captureWarnings(hasNoEvent)
       // The key and the result contain characters that a careless replacement of placeholders would change.
       const result = { text: "it's ? and $1 \\ 🙂", n: TOKEN }
       const runOnce = (row: string, { fails = false, fingerprint = 'f' } = {}) =>

@@ -9,7 +9,7 @@ import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteStore, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
-import { captureWarnings } from '../../../core/capture-warnings.js'
+import { captureWarnings, hasNoEvent } from '../../../core/capture-warnings.js'
 import { loadOrms, ORMS } from '../../shared/sql/opened-orm.js'
 import { defineOrmTests } from '../../shared/sql/orm-cases.js'
 
@@ -111,7 +111,7 @@ describe.each([
 
   it('onceInTransaction returns synchronously, prunes old records, and warns of a dropped table', async () => {
     const orm = await openOrm()
-    const warnings = captureWarnings()
+    const warnings = captureWarnings(hasNoEvent)
     const clock = new VirtualClock()
     const records = sqliteTransactionRecords({ clock })
     let runs = 0

@@ -1,0 +1,9 @@
+// The warnings that accompany an event. Tests cause these failures on purpose, and mostly assert on the events.
+
+export const EVENT_WARNING_CODES: readonly string[] = [
+  ...['LEASE_LOST', 'STORE_FAILING', 'STORE_RECOVERED', 'FENCE_BLOCKED', 'TRANSACTION_ENDED'],
+  ...['WORK_FAILED', 'WORK_OVERDUE', 'MOVE_BLOCKED', 'CALL_BLOCKED', 'CLOCK_SKEW'],
+  ...['RUN_SKIPPED', 'RUN_INTERRUPTED', 'RUN_GIVEN_UP', 'SCHEDULE_MISCONFIGURED', 'LIST_BROKEN'],
+  ...['CACHE_DOWN', 'CACHE_FULL', 'INVALIDATION_DELAYED', 'INVALIDATIONS_LOST', 'LOAD_FAILED', 'SAVE_FAILED'],
+  ...['NOT_CACHEABLE', 'STALE_ENTRY', 'FOLLOW_FAILING', 'CHANGES_LOST'],
+].map((name) => `HOLDFAST_${name}`)
