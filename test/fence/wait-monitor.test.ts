@@ -117,7 +117,7 @@ it("the application's lock timeout ends the wait, but not before the waiter has 
   expect(behindUnknown.events).toMatchObject([{ because: 'other-transaction', connections: [7] }])
 })
 
-it('a long wait is reported on the diagnostics channel or else as a warning, and no wait leaks a timer', async () => {
+it('a long wait is reported on the diagnostics channel and as a warning, and no wait leaks a timer', async () => {
   const clock = new VirtualClock()
   const warnings = captureWarnings()
   const channelEvents: unknown[] = []
@@ -134,6 +134,9 @@ it('a long wait is reported on the diagnostics channel or else as a warning, and
   onTestFinished(() => void unsubscribe('holdfast:fence-blocked', listener))
   await waitFor('heard', 11_000)
 
-  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_FENCE_BLOCKED: a transaction has waited 5 s for "long"/)])
+  expect(warnings).toEqual([
+    expect.stringMatching(/^HOLDFAST_FENCE_BLOCKED: a transaction has waited 5 s for "long"/),
+    expect.stringMatching(/^HOLDFAST_FENCE_BLOCKED: a transaction has waited 5 s for "heard"/),
+  ])
   expect(channelEvents).toMatchObject([{ key: 'heard', blockedMs: 5_000 }, { blockedMs: 10_000 }])
 })

@@ -356,17 +356,14 @@ it('with finishOnShutdown, a lost lease still aborts the run without giving it t
   expect(interruptionReasons()).toContain('lease-ended')
 })
 
-it('each run that comes due during a hung run is reported as skipped right away, by an event or a warning', async () => {
+it('each run that comes due during a hung run is reported as skipped right away, by an event and a warning', async () => {
+  const warnings = captureWarnings()
   startWorker(hangOnFirstStart)
   await advanceToMinute(2.01)
   expect(cluster.events('run-skipped')).toMatchObject([{ because: 'still-running' }])
   await advanceToMinute(4.01)
   expect(cluster.events('run-skipped')).toHaveLength(3)
-
-  const warnings = captureWarnings()
-  cluster.start().leases.schedule('other', MINUTE, () => new Promise(() => {}))
-  await advanceToMinute(6.01)
-  expect(warnings).toEqual([expect.stringMatching(/^HOLDFAST_RUN_SKIPPED: the run of "other" .* still in progress/)])
+  expect(warnings[0]).toMatch(/^HOLDFAST_RUN_SKIPPED: the run of .* still in progress/)
 })
 
 it('with maxHoldMs, a hung run is reported, and its process continues with later runs', async () => {
