@@ -75,9 +75,9 @@ it('repeated signals neither restart nor interrupt the shutdown, and process.exi
 // A worker or a server that is only slow is part of an ordinary deploy, so the exit code stays 0.
 it.each([
   ['a worker hangs', 0, 'options.workers = [{ close: hang }]', 'workers[0].close() is still pending'],
-  ['a worker throws', 1, 'options.workers = [{ close: fail }]', 'workers[0].close() failed: Error: broken'],
+  ['a worker throws', 1, 'options.workers = [{ close: fail }]', 'workers[0].close() failed: broken'],
   ['the server hangs', 0, 'options.server.close = hang', 'server.close() is still pending'],
-  ['the server throws', 1, 'options.server.close = fail', 'server.close() failed: Error: broken'],
+  ['the server throws', 1, 'options.server.close = fail', 'server.close() failed: broken'],
   [
     'a job ignores its signal',
     1,
@@ -85,10 +85,10 @@ it.each([
     'leases.close()',
   ],
   ['the client hangs', 1, 'leases.close = hang', 'leases.close() is still pending'],
-  ['the client throws', 1, 'leases.close = fail', 'leases.close() failed: Error: broken'],
+  ['the client throws', 1, 'leases.close = fail', 'leases.close() failed: broken'],
   ['closeAllConnections throws', 1, 'options.server.closeAllConnections = fail', 'server.closeAllConnections() failed'],
   ['close hangs', 1, 'options.close = () => hang(close())', 'close() is still pending'],
-  ['close rejects', 1, 'options.close = async () => fail(close())', 'close() failed: Error: broken'],
+  ['close rejects', 1, 'options.close = async () => fail(close())', 'close() failed: broken'],
 ])('if %s, the step is logged, close runs, and the exit code is %i', async (_, exit, faultSource, message) => {
   const { child, waitForExit } = await startProgram(`
     const options = { leases, server: createServer(), close, timeoutMs: 300 }

@@ -247,6 +247,7 @@ it('if timeoutMs interrupts a job, the error and the warning name both drainMs a
 
   const advice = expect.stringMatching(/drainMs.*timeoutMs/)
   expect(loggedErrors()).toEqual([advice])
+  expect(loggedErrors()[0]).toContain('[DRAIN_TIMEOUT]')
   expect(emitWarning.mock.calls.map((parts) => JSON.stringify(parts))).toEqual([advice])
 })
 
