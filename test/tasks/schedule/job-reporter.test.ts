@@ -101,7 +101,7 @@ it('the warning about a failed run gives the command to repeat it, and says that
   cluster.runMs = SECOND
   cluster.shouldFail = () => true
 
-  await startWorker()
+  await startWorker({})
 
   expect(warningsWithCode('WORK_FAILED')).toEqual([
     expect.stringMatching(/holdfast run-now .*fence does not stop a repeat/),

@@ -273,7 +273,7 @@ it.concurrent.each([
   ['a COPY whose text pg_stat_activity truncates', 2, `\n COPY (${LARGE_QUERY}${' '.repeat(1_024)}) TO STDOUT`],
 ])('a waiter times out, and does not terminate a paused reader of %s', async (_, waiterToken, sql) => {
   const key = uniqueName()
-  const options = { [IDLE_LIMIT_OPTION]: 1 }
+  const options = { [IDLE_LIMIT_OPTION]: 1 } as object
   const reader = await startPausedReader(key, sql)
   const pool = fixture.createPool({ options: '-c lock_timeout=2s' })
 
