@@ -72,10 +72,10 @@ it('a scheduled job that returns a generator fails', async () => {
   expect(cluster.events('work-failed')).toMatchObject([{ cause: { message: expect.stringMatching(REFUSAL) } }])
 })
 
-it('once rejects work that returns a generator, and frees its key', async () => {
+it('once rejects work that returns a generator, and keeps its key like that of any failed work', async () => {
   const [records, options] = [memoryRecords(), { key: 'k', fingerprint: 'f' }]
 
   await expect(once(records, options, generateAsync as () => never)).rejects.toThrow(REFUSAL)
 
-  expect(await once(records, options, () => 'ran')).toBe('ran')
+  await expect(once(records, options, () => 'ran')).rejects.toMatchObject({ code: 'UNKNOWN_OUTCOME' })
 })

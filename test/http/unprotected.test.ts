@@ -239,5 +239,5 @@ it.each([
   expect(first.status).toBe(status)
   expect(retry.status).toBe(retryStatus)
   expect(charges).toBe(expectedCharges)
-  expect(warnings).toEqual([])
+  expect(warnings).toEqual(status === 503 ? [expect.stringContaining('got the recorded 503 again')] : [])
 })
