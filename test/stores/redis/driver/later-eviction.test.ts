@@ -184,6 +184,20 @@ describe('with a stopped clock', () => {
     expect(await store.release(grant)).toMatchObject({ is: 'released' })
   })
 
+  it("a running job can still update its schedule's record under a later policy, but a long lock is refused", async (test) => {
+    const { server, store } = await setUpUsedStore(test)
+    const record = { ttlMs: 365 * 24 * HOUR_MS, meta: { run: 'started' } }
+    const start = { ...makeAcquireRequest('report#last', 'start'), ...record }
+    await store.acquire(start)
+
+    await setPolicy(server, 'allkeys-lru')
+    advance(POLICY_MAX_AGE_MS)
+
+    await expect(store.acquire({ ...makeAcquireRequest('cart', 'a'), ...record })).rejects.toMatchObject(REFUSAL)
+    const end = { ...makeAcquireRequest('report#last', 'end'), ...record, replaces: start.claim }
+    expect(await store.acquire(end)).toMatchObject({ is: 'granted' })
+  })
+
   it('a call that is sent while the policy is being read shares that read, and is refused too', async (test) => {
     const { server, redis, acquire, sent, faults } = await setUpUsedStore(test)
     const mayReply = deferred()
