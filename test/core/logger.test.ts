@@ -134,12 +134,15 @@ describe('setLogger', () => {
 })
 
 describe('a listener that throws', () => {
-  it('is logged with its stack, once a minute for all events', async () => {
+  it('is logged with its stack, once a minute for each type of event', async () => {
     const leases = openClient({ onEvent: () => JSON.parse('{') })
 
     for (let i = 0; i < 10; i++) await clock.advanceUntil(leases.hold(`order:${i}`, () => {}))
 
-    expect(logged.warn).toEqual([expect.stringMatching(/^\[HOLDFAST_LISTENER_FAILED\] .*\nSyntaxError.*\n {4}at /)])
+    expect(logged.warn).toEqual([
+      expect.stringMatching(/^\[HOLDFAST_LISTENER_FAILED\] .*"acquired".*\nSyntaxError.*\n {4}at /),
+      expect.stringContaining('"released"'),
+    ])
   })
 
   it('does not affect the lease, even if the thrown value cannot be read', async () => {
@@ -150,7 +153,7 @@ describe('a listener that throws', () => {
     }
 
     expect(await clock.advanceUntil(openClient({ onEvent }).hold('report', () => 'done'))).toBe('done')
-    expect(logged.warn).toEqual([expect.stringContaining('HOLDFAST_LISTENER_FAILED')])
+    expect(logged.warn[0]).toContain('HOLDFAST_LISTENER_FAILED')
   })
 })
 

@@ -293,6 +293,19 @@ describe('signal listeners', () => {
   })
 })
 
+it.each([
+  ['an AggregateError', new AggregateError([new Error('db'), new Error('queue')], 'cleanup'), 'cleanup (db; queue)'],
+  ['an array of errors', [new Error('db'), new Error('queue')], 'db; queue'],
+  ['an object without a message', { code: 'E_FLUSH', apiKey: 'secret' }, '{"code":"E_FLUSH","apiKey":"***"}'],
+])('a step that throws %s is logged with its reasons', async (_, thrown, reasons) => {
+  const { install, shutDown, loggedErrors } = createFixture()
+  install({ close: () => Promise.reject(thrown) })
+
+  await shutDown()
+
+  expect(loggedErrors()).toEqual([expect.stringContaining(`close() failed: ${reasons}`)])
+})
+
 it("a step's error is logged without its password", async () => {
   const { install, shutDown, loggedErrors } = createFixture()
   install({ close: () => Promise.reject(new Error('cannot reach postgres://app:secret@db.test/shop')) })
