@@ -4,8 +4,11 @@ import type { AddressInfo } from 'node:net'
 import Stripe from 'stripe'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { freePort } from '../servers/ports.js'
+import { expectRefusedRetries } from './refused-retries.js'
 import { ROUTE_SERVERS } from './route-servers.js'
 import { listen } from './servers.js'
+
+expectRefusedRetries()
 
 const host = '127.0.0.1'
 
