@@ -68,7 +68,7 @@ describe('events', () => {
       },
     ],
     ['rejects', async () => Promise.reject(new Error('mine'))],
-  ])('a listener that %s is logged once, is reported on a channel and does not affect the lease', async (_, fail) => {
+  ])('a listener that %s is logged and reported on a channel, and does not affect the lease', async (_, fail) => {
     const warnings = captureWarningsWithCode('HOLDFAST_LISTENER_FAILED')
     const { clock, net, client } = createClientFixture()
     const eventTypes: string[] = []
@@ -94,7 +94,12 @@ describe('events', () => {
       expect(failures).toHaveLength(eventTypes.length)
       expect(failures[0]).toMatchObject({ callback: 'onEvent', cause: { message: 'mine' } })
     })
-    expect(warnings).toEqual(['the onEvent listener failed on the event "acquired": mine. Fix the listener.'])
+    // Once for each type of event.
+    expect(warnings).toEqual(
+      [...new Set(eventTypes)].map(
+        (type) => `the onEvent listener failed on the event "${type}": mine. Fix the listener.`,
+      ),
+    )
   })
 
   it("a store's watch that throws because the wait has ended emits no watch-failed event", async () => {
