@@ -1,6 +1,8 @@
 // Combines concurrent lease operations of one kind, such as acquires, into one call of a stored procedure. Each batch
 // is sorted by key, so that all transactions lock rows in the same order and cannot deadlock.
+import type { CallOptions } from '../../../protocol/contract.js'
 import { Batcher, keyAndClaim } from '../../shared/batcher.js'
+import { toTimeLimits } from '../../shared/call-options.js'
 import { LeaseBatcher, type RowLockPolicy } from '../../shared/sql/batches.js'
 import type { SqlCall } from '../../shared/sql/driver.js'
 import { isPerKeyError } from '../driver/failure.js'
@@ -40,8 +42,8 @@ export function createLeaseBatcher<Op extends KeyClaim>(
     send: (ops, timeoutMs, spareMs) => sendInKeyOrder(ops, (sorted) => send(sorted, { label, timeoutMs, spareMs })),
   })
 
-  const resend = async (op: Op, timeoutMs: number): Promise<LeaseReply> =>
-    inserts ? ((await send([op], { label, timeoutMs }))[0] as LeaseReply) : batcher.run(op, { timeoutMs })
+  const resend = async (op: Op, call: CallOptions): Promise<LeaseReply> =>
+    inserts ? ((await send([op], { label, ...toTimeLimits(call) }))[0] as LeaseReply) : batcher.run(op, call)
   return new LeaseBatcher(lockPolicy, { label, batcher, resend })
 }
 

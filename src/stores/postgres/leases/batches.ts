@@ -64,7 +64,7 @@ export function createLeaseBatcher<Op extends { readonly key: string; readonly c
     send: createSender(RETRY_LOCK_WAIT_MS),
   })
 
-  const resend = (op: Op, timeoutMs: number) => singleKeyBatcher.run(op, { timeoutMs })
+  const resend = (op: Op, call: CallOptions) => singleKeyBatcher.run(op, call)
   return new LeaseBatcher({ clock, seeLocks: LOCKS_VIEW, isLocked: isRowLocked }, { label, batcher, resend })
 }
 

@@ -1,7 +1,8 @@
 // Sends lease operations to an SQL server, and retries those whose row is locked by another transaction.
 //
 // If a batch waited for one locked row, it would delay all its other keys. So the server skips that row and reports it
-// as locked, and only that operation is sent again, until shortly before its deadline.
+// as locked, and only that operation is sent again, until shortly before its deadline. Like the first statement, a
+// retry may answer late (`CallOptions.lateMs`), so that a brief lock on a slow server does not fail the call.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
@@ -38,7 +39,7 @@ export interface LeaseBatcherOptions<Op, Reply> {
   readonly label: string
   readonly batcher: Batcher<Op, Reply>
   /** Sends an operation whose row was locked. */
-  resend(op: Op, timeoutMs: number): Promise<Reply>
+  resend(op: Op, call: CallOptions): Promise<Reply>
 }
 
 export class LeaseBatcher<Op, Reply> {
@@ -67,7 +68,9 @@ export class LeaseBatcher<Op, Reply> {
         startMonoMs + (call?.timeoutMs ?? DEFAULT_TIMEOUT_MS),
         clock.monoMs() + lockRetryMs,
       )
-      return retryWhileLocked(this.#lockPolicy, label, deadlineMonoMs, (timeoutMs) => resend(op, timeoutMs)).then(parse)
+      const lateMs = lockRetryMs === Number.POSITIVE_INFINITY ? (call?.lateMs ?? 0) : 0
+      const limits = { deadlineMonoMs, lateMs }
+      return retryWhileLocked(this.#lockPolicy, label, limits, (retry) => resend(op, retry)).then(parse)
     })
   }
 }
@@ -76,26 +79,31 @@ export async function runUnbatched<Reply>(
   lockPolicy: RowLockPolicy<Reply>,
   label: string,
   call: CallOptions | undefined,
-  send: (timeoutMs: number, spareMs?: number) => Promise<Reply>,
+  send: (timeoutMs: number, spareMs: number) => Promise<Reply>,
 ): Promise<Reply> {
-  const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
-  const deadlineMonoMs = lockPolicy.clock.monoMs() + timeoutMs
-  const reply = await send(statementTimeoutMs(call) ?? timeoutMs, extraConnectMs(call))
-  return lockPolicy.isLocked(reply) ? retryWhileLocked(lockPolicy, label, deadlineMonoMs, send) : reply
+  const deadlineMonoMs = lockPolicy.clock.monoMs() + (call?.timeoutMs ?? DEFAULT_TIMEOUT_MS)
+  const limits = { deadlineMonoMs, lateMs: call?.lateMs ?? 0 }
+  const sendWithin = (attempt: CallOptions | undefined) =>
+    send(statementTimeoutMs(attempt) ?? DEFAULT_TIMEOUT_MS, extraConnectMs(attempt))
+
+  const reply = await sendWithin(call)
+  return lockPolicy.isLocked(reply) ? retryWhileLocked(lockPolicy, label, limits, sendWithin) : reply
 }
 
 async function retryWhileLocked<Reply>(
   { clock, seeLocks, isLocked, pause }: RowLockPolicy<Reply>,
   label: string,
-  deadlineMonoMs: number,
-  send: (timeoutMs: number) => Promise<Reply>,
+  { deadlineMonoMs, lateMs }: { readonly deadlineMonoMs: number; readonly lateMs: number },
+  send: (retry: CallOptions) => Promise<Reply>,
 ): Promise<Reply> {
   const fractionMs = RESERVED_FRACTION * (deadlineMonoMs - clock.monoMs())
   const reservedMs = Math.max(RESERVED_MS_MIN, Math.min(RESERVED_MS_MAX, fractionMs))
 
   for (let attempt = 1; ; attempt++) {
     await pause?.(attempt, deadlineMonoMs - clock.monoMs())
-    const remainingMs = deadlineMonoMs - clock.monoMs()
+    const retry = { timeoutMs: deadlineMonoMs - clock.monoMs(), lateMs }
+    // The first statement may only have been slow, so the first retry can also start in the time for a late answer.
+    const remainingMs = attempt === 1 ? (statementTimeoutMs(retry) as number) : retry.timeoutMs
     if (remainingMs <= reservedMs) {
       throw new StoreError(
         `${label} timed out, because another transaction has kept the row of this key locked: see ${seeLocks}`,
@@ -103,7 +111,7 @@ async function retryWhileLocked<Reply>(
       )
     }
 
-    const reply = await send(remainingMs)
+    const reply = await send(retry)
     if (!isLocked(reply)) return reply
   }
 }
