@@ -1,12 +1,12 @@
 // Runs the examples of docs/getting-started.md unchanged, with the setup module (`leases.mjs`) of each database. The
-// programs in the strings below import those examples, and define the functions that the page leaves to the reader.
+// programs in the strings below use those modules, and the payment example to which the page leads.
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { text } from 'node:stream/consumers'
 import ts from 'typescript'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { docExamples, readPostgresSetUps, SET_UP_PAGE, sqlOf } from '../scripts/examples/found.js'
-import { DATABASES, hasCache, hasFence, modulesOf } from '../scripts/examples/set-up.js'
+import { CACHE_PAGE, docExamples, readSetUp, SET_UP_PAGE, sqlOf } from '../scripts/examples/found.js'
+import { DATABASES, hasFence, modulesOf } from '../scripts/examples/set-up.js'
 import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
 import { waitUntilNotListening } from './servers/keep-alive.js'
 import { MongodbServer } from './servers/mongodb.js'
@@ -42,15 +42,16 @@ while (!hasStarted && !(await leases.runNow('export').catch(() => false)));`
 const SERVER_PROGRAM = `
 import { once } from 'node:events'
 import express from 'express'
-import { leases } from './leases.mjs'
+import { shutdownOnSignals } from 'holdfast'
+import { closeHoldfast, leases } from './leases.mjs'
 
 setInterval(() => {}, 60_000)
-globalThis.app = express().post('/', async (request, response) => {
+const app = express().post('/', async (request, response) => {
   process.send('started')
   await once(process, 'message')
   response.send(await leases.hold('request', () => 'finished'))
 })
-await import('./listen.mjs')`
+shutdownOnSignals({ leases, server: app.listen(process.env.PORT), close: closeHoldfast })`
 
 /** Pays the `ORDERS` one by one. The provider loses its first response, and always declines `payment:no-funds`. */
 const PAYMENTS_PROGRAM = `
@@ -68,36 +69,6 @@ for (const order of JSON.parse(process.env.ORDERS)) results.push(await pay(order
 await closeHoldfast()
 console.log(JSON.stringify({ keys, results }))`
 
-/** Replaces `leases.mjs`, so that the query takes its 7 seconds in virtual time. */
-const SLOW_QUERY_SETUP = `
-import { createCache } from 'holdfast/cache'
-import { VirtualClock } from 'holdfast/testing'
-
-export const clock = new VirtualClock()
-export const cache = createCache({ clock })
-globalThis.findUser = () => new Promise((resolve) => clock.setTimer(7_000, () => resolve('Ada')))`
-
-const READ_USER_PROGRAM = `
-import { clock } from './leases.mjs'
-import { getUser } from './users.mjs'
-
-const reading = getUser(1).catch(({ name }) => name)
-await clock.advanceUntil(reading)
-console.log(await reading)`
-
-const RENAME_USER_PROGRAM = `
-import { closeHoldfast } from './leases.mjs'
-
-let row = 'Ada'
-globalThis.findUser = async () => row
-globalThis.saveUser = async (id, name) => (row = name)
-const { getUser, renameUser } = await import('./users.mjs')
-const names = [await getUser(process.pid)]
-await renameUser(process.pid, 'Grace')
-names.push(await getUser(process.pid))
-await closeHoldfast()
-console.log(...names)`
-
 /** Stubs the failure of `cache.close`, because the real one waits 10 seconds for Redis before it rejects. */
 const LOST_INVALIDATIONS_PROGRAM = `
 import { cache, closeHoldfast } from './leases.mjs'
@@ -106,12 +77,16 @@ await cache.close()
 cache.close = () => Promise.reject(new Error('undelivered'))
 await closeHoldfast().catch(({ message }) => console.log(message))`
 
-/** Runs the page's fenced writes, and prints the price afterwards. */
-const FENCE_PROGRAM = `
+/** Runs the sql blocks of a page. */
+const createTablesProgram = (page: string) => `
 import { closeHoldfast, pool } from './leases.mjs'
 
-for (const statement of ${JSON.stringify(sqlOf(SET_UP_PAGE).trim().split('\n'))}) await pool.query(statement)
-await import('./prices.mjs')
+for (const statement of ${JSON.stringify(sqlOf(page).trim().split('\n'))}) await pool.query(statement)
+await closeHoldfast()`
+
+const READ_PRICE_PROGRAM = `
+import { closeHoldfast, pool } from './leases.mjs'
+
 const result = await pool.query('select price from prices')
 await closeHoldfast()
 console.log((result.rows ?? result[0])[0].price)`
@@ -128,24 +103,28 @@ const { rows } = await pool.query(
 await closeHoldfast()
 console.log(...rows.map(({ name }) => name))`
 
-const CRON_PROGRAM = `
-import { leases } from './leases.mjs'
+/** Starts the README's job at once, and prints the row that it writes. */
+const README_REPORT_PROGRAM = `
+import { closeHoldfast, leases, pool } from './leases.mjs'
 import './report.mjs'
 
-globalThis.writeReport = (time) => process.send(time.toISOString())
-const scheduledFor = new Date('2020-01-01T02:00Z')
-while (!(await leases.runNow('report', { scheduledFor }).catch(() => false)));`
+globalThis.countOrders = async () => 12
+while (!(await leases.runNow('daily-report').catch(() => false)));
+let rows = []
+while (rows.length === 0) ({ rows } = await pool.query('select orders from reports'))
+await closeHoldfast()
+console.log(rows[0].orders)`
 
-/** Returns the code block of `page` that contains `call`, compiled to JavaScript. */
-function findExample(call: string, page = SET_UP_PAGE): string {
-  const example = Object.values(modulesOf(page)).find((code) => code.includes(call)) ?? ''
+/** Returns the code block of the idempotency guide that contains `call`, compiled to JavaScript. */
+function findPaymentExample(call: string): string {
+  const example = Object.values(modulesOf('docs/guides/idempotency.md')).find((code) => code.includes(call)) ?? ''
   return ts.transpile(example, { target: ts.ScriptTarget.ESNext })
 }
 
 /** Returns the payment example with the key that "Declined payments" recommends for it. */
 function buildPayWithDeclines(): string {
-  const pay = findExample('function pay(').replace("keyOf('payment', order.id)", 'paymentKey(order)')
-  return pay + findExample('function paymentKey(', 'docs/guides/idempotency.md').replace(/^import .*/, '')
+  const pay = findPaymentExample('function pay(').replace("keyOf('payment', order.id)", 'paymentKey(order)')
+  return pay + findPaymentExample('function paymentKey(').replace(/^import .*/, '')
 }
 
 /** Returns the output of a script, which must exit by itself with code 0. */
@@ -178,7 +157,7 @@ beforeAll(async () => {
 
 describe('the setup modules for Postgres', () => {
   it('the module with a cache has the same connection and schema as the shorter one', () => {
-    const { withoutCache, withCache } = readPostgresSetUps()
+    const [withoutCache, withCache] = [readSetUp(SET_UP_PAGE), readSetUp(CACHE_PAGE)]
     const findSettings = (code: string) => code.match(/^const database = .*|^ +schema: .*/gm)
 
     expect(findSettings(withoutCache.code)).toHaveLength(2)
@@ -208,15 +187,29 @@ describe('the setup modules for Postgres', () => {
   })
 })
 
-// The default `loadTimeoutMs` is 5 seconds, so the example has to raise it.
-it('the cache example returns the result of a query that takes 7 seconds', async () => {
-  const programs = new PagePrograms(postgres, SET_UP_PAGE)
-  onTestFinished(() => programs.remove())
-  programs.write('leases', SLOW_QUERY_SETUP)
-  programs.write('users', findExample('cache.namespace('))
-  programs.write('reader', READ_USER_PROGRAM)
+describe('the README and Getting started in one database', () => {
+  const pages = {
+    'README.md': { program: 'run-report', output: 'waiting for 3:00 UTC\n12\n' },
+    [SET_UP_PAGE]: { program: 'prices', output: 'STALE_TOKEN\n' },
+  }
 
-  expect(await runToCompletion(programs.start('reader', {}))).toBe('Ada\n')
+  it.each([
+    ['readme_first', ['README.md', SET_UP_PAGE] as const],
+    ['readme_last', [SET_UP_PAGE, 'README.md'] as const],
+  ])('%s: both pages create their tables, and their fenced writes work', async (database, order) => {
+    await postgres.sql(`create database ${database}`)
+    const env = { DATABASE_URL: new URL(`/${database}`, postgres.url).href }
+
+    for (const page of order) {
+      const programs = new PagePrograms(postgres, page)
+      onTestFinished(() => programs.remove())
+      programs.write('tables', createTablesProgram(page))
+      programs.write('run-report', README_REPORT_PROGRAM)
+      await runToCompletion(programs.start('tables', env))
+
+      expect(await runToCompletion(programs.start(pages[page].program, env))).toBe(pages[page].output)
+    }
+  })
 })
 
 describe.each(DATABASES)('Getting started on %s', (database) => {
@@ -238,15 +231,10 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
   beforeAll(() => {
     programs = new PagePrograms(postgres, SET_UP_PAGE, database)
     programs.write('job', JOB_PROGRAM)
-    programs.write('listen', findExample('app.listen('))
     programs.write('server', SERVER_PROGRAM)
-    programs.write('pay', findExample('function pay('))
+    programs.write('payment', findPaymentExample('function pay('))
     programs.write('pay-with-declines', buildPayWithDeclines())
     programs.write('payments', PAYMENTS_PROGRAM)
-    programs.write('users', findExample('cache.namespace('))
-    programs.write('rename', RENAME_USER_PROGRAM)
-    programs.write('report', findExample('leases.schedule('))
-    programs.write('cron', CRON_PROGRAM)
   })
 
   afterAll(() => programs.remove())
@@ -286,24 +274,27 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
 
   if (hasFence(database))
     it('the fence accepts the writes of two holders, and rejects the one with an old grant', async () => {
-      programs.write('prices', findExample('fence.transaction('))
-      programs.write('fence', FENCE_PROGRAM)
+      programs.write('tables', createTablesProgram(SET_UP_PAGE))
+      programs.write('read-price', READ_PRICE_PROGRAM)
+      await runToCompletion(start('tables'))
 
-      expect(await runToCompletion(start('fence'))).toBe('STALE_TOKEN\n370\n')
+      expect(await runToCompletion(start('prices'))).toBe('STALE_TOKEN\n')
+      expect(await runToCompletion(start('read-price'))).toBe('370\n')
     })
 
-  it('the cron job passes its scheduled time to writeReport', async () => {
-    const [reportTime] = await once(start('cron'), 'message')
+  if (database === 'postgres')
+    it('the payment is charged only in the first run, and the second prints the same receipt', async () => {
+      await postgres.sql('create database receipts')
+      const env = { DATABASE_URL: new URL('/receipts', postgres.url).href }
 
-    expect(reportTime).toBe('2020-01-01T02:00:00.000Z')
-  })
+      const first = await runToCompletion(programs.start('pay', env))
+      const second = await runToCompletion(programs.start('pay', env))
 
-  if (hasCache(database))
-    it('a renamed user is read with the new name, and the script exits after closeHoldfast', async () => {
-      expect(await runToCompletion(start('rename'))).toBe('Ada Grace\n')
+      expect(second).toContain('chargedAt')
+      expect(first).toBe(`charging the card\n${second}`)
     })
 
-  if (hasCache(database))
+  if (database === 'redis')
     it('if the cache has lost invalidations, closeHoldfast rejects, and the script still exits', async () => {
       programs.write('lost', LOST_INVALIDATIONS_PROGRAM)
 
@@ -313,7 +304,7 @@ describe.each(DATABASES)('Getting started on %s', (database) => {
   // Users of this example from earlier releases have paid orders under this key. If the example changed the key, an
   // updated application would charge those orders again.
   it.each([
-    ['pay', 7],
+    ['payment', 7],
     ['pay-with-declines', 8],
   ])(
     '%s: an order without declines has the key payment:ID, sent again only after a lost response',

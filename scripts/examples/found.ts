@@ -24,6 +24,7 @@ export const root = resolve(dirname(fileURLToPath(import.meta.url)), '../..')
 export const OUTPUT_FOLDER = join(root, '.cache/examples')
 export const LATEST_MODULES = join(root, 'test/clients/latest/node_modules')
 export const SET_UP_PAGE = 'docs/getting-started.md'
+export const CACHE_PAGE = 'docs/guides/cache.md'
 
 export interface Example {
   /** The page or source file that has the example. */
@@ -67,24 +68,18 @@ function applyDiff(code: string, diff: string, from: string): string {
 
 const isSetUp = ({ name }: Example): boolean => name === 'leases'
 
-/** Returns the two variants of `leases.mjs` for Postgres. */
-export function readPostgresSetUps(): { withoutCache: Example; withCache: Example } {
-  const [withoutCache, withCache] = parseExamples(read(SET_UP_PAGE), SET_UP_PAGE)
-    .filter(({ code }) => code.startsWith('// leases.mjs\n') && code.includes('postgresHoldfast('))
-    .map((example) => ({ ...example, name: 'leases', cleanUp: '' }))
-  if (withoutCache === undefined || withCache === undefined)
-    throw new Error(`${SET_UP_PAGE} must print a leases.mjs for Postgres, and then one with a cache`)
-  return { withoutCache, withCache }
+/** Returns the first `leases.mjs` that `page` prints. */
+export function readSetUp(page: string): Example {
+  const example = parseExamples(read(page), page).find(isSetUp)
+  if (example === undefined) throw new Error(`${page} must print a leases.mjs`)
+  return { ...example, cleanUp: '' }
 }
 
 /** Matches an import of the `cache` of `leases.mjs`, or a diff that changes it. */
 const CACHE_USE = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'|^- +cache: /m
 
 /** Returns the `leases.mjs` for Postgres, with the cache if `page` uses one. */
-export function setUpFor(page: string): Example {
-  const { withoutCache, withCache } = readPostgresSetUps()
-  return CACHE_USE.test(read(page)) ? withCache : withoutCache
-}
+export const setUpFor = (page: string): Example => readSetUp(CACHE_USE.test(read(page)) ? CACHE_PAGE : SET_UP_PAGE)
 
 /** Matches a code block (capturing its language, marks and code), or else a clean-up comment (capturing its code). */
 const BLOCK = /^```(js|ts|diff)( .*)?\n([\s\S]*?)^```|^<!-- clean-up:\s([\s\S]*?)\s-->/gm

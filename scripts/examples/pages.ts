@@ -28,13 +28,9 @@ const selectExamples = ({ page, database, latest }: Run): Example[] =>
     .filter(({ from, code }) => from === page && canRun(database, code))
     .filter(({ code }) => latest === undefined || code.includes(` from '${latest}'`))
 
-/** The examples of getting started are parts of a longer program, which closes Holdfast at its end. */
-const cleanUpCode = ({ from, cleanUp }: Example): string =>
-  from === SET_UP_PAGE ? `${cleanUp}await (await import('./leases.mjs')).closeHoldfast()\n` : cleanUp
-
 /** An example with a clean-up runs from a second file, because other examples import it without the clean-up. */
 const entryFileName = (example: Example): string =>
-  cleanUpCode(example) === '' ? example.name : `${example.name}-with-clean-up`
+  example.cleanUp === '' ? example.name : `${example.name}-with-clean-up`
 
 /** Checks the pages whose path contains `filter`. Returns the failures. */
 export async function checkPages(servers: Servers, filter: string): Promise<string[]> {
@@ -108,7 +104,7 @@ function compile(runs: readonly Run[]): void {
     for (const example of selectExamples({ page: run.page, database: run.database })) {
       const { name, code, language } = example
       write(`${name}.m${language}`, code)
-      write(`${entryFileName(example)}.m${language}`, `${code}\n${cleanUpCode(example)}`)
+      write(`${entryFileName(example)}.m${language}`, `${code}\n${example.cleanUp}`)
     }
     const modules = modulesOf(run.page, run.database)
     for (const name of ['leases', 'shutdown']) write(`${name}.mjs`, modules[name] ?? '')

@@ -1,9 +1,9 @@
 // Checks that a reader can paste docs/getting-started.md into a strict TypeScript project. It compiles each block as an
-// .mts file, once with each database's `leases.mjs`.
-import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
+// .mts file, once with each database's `leases.mjs`, and without the functions that other pages leave to the reader.
+import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileFolder } from './compiler.js'
-import { OUTPUT_FOLDER, readPostgresSetUps, root, SET_UP_PAGE } from './found.js'
+import { CACHE_PAGE, OUTPUT_FOLDER, readSetUp, SET_UP_PAGE } from './found.js'
 import { canRun, DATABASES, modulesOf } from './set-up.js'
 
 /** `tsc --init` turns these on, besides `strict`. */
@@ -18,8 +18,7 @@ export function checkStrictTypes(): void {
     }
   }
 
-  writeFileSync(join(folder, 'leases-without-cache.mts'), readPostgresSetUps().withoutCache.code)
-  copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
+  writeFileSync(join(folder, 'leases-with-cache.mts'), readSetUp(CACHE_PAGE).code)
   compileFolder(folder, ['**/*.mts'], { ...STRICTER, noEmit: true })
   console.log(`${SET_UP_PAGE} compiles as strict TypeScript`)
 }
