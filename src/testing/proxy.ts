@@ -88,8 +88,7 @@ export interface TcpProxy {
  * ```
  */
 export async function tcpProxy(options: TcpProxyOptions): Promise<TcpProxy> {
-  // `address` and `family` are allowed, so that callers can pass the result of `server.address()`.
-  checkOptions(options, ['port', 'host', 'listenPort', 'clock', 'address', 'family'])
+  checkOptions(options, ['port', 'host', 'listenPort', 'clock'])
   const proxy = new RunningProxy(options)
   await proxy.listen(options.listenPort ?? 0)
   return proxy

@@ -97,9 +97,9 @@ it.each<Schedule>([
   'TZ=CET @daily',
   'TZ=JST @daily',
   MINUTE,
-])('schedule and nextTimes accept %j, also with the deprecated strict', (when) => {
+])('schedule and nextTimes accept %j', (when) => {
   expect(() => callSchedule(when)).not.toThrow()
-  expect(nextTimes(when, { after, strict: true })).toEqual(nextTimes(when, { after }))
+  expect(() => nextTimes(when, { after })).not.toThrow()
 })
 
 it('nextTimes ignores the time zone of an interval', () => {
