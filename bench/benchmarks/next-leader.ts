@@ -1,5 +1,5 @@
 // Measures the gap between one leader's function returning and the next leader's starting, in round trips to the store.
-import type { LeaseClient } from 'holdfast'
+import type { Leases } from 'holdfast'
 import { realSleep, waitUntil } from '../../test/servers/waiting.js'
 import type { Samples } from '../harness/benchmark.js'
 import { gapSubject, recordGaps } from '../measure/distant-store.js'
@@ -7,7 +7,7 @@ import { gapSubject, recordGaps } from '../measure/distant-store.js'
 /** Enough for a candidate to join the queue and subscribe to wake-ups. */
 const STANDBY_MS = 200
 
-async function measure(openClient: () => LeaseClient, seconds: number): Promise<number[]> {
+async function measure(openClient: () => Leases, seconds: number): Promise<number[]> {
   const gapsMs: number[] = []
   const work = recordGaps(gapsMs)
   const [first, second] = [openClient(), openClient()]

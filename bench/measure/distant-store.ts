@@ -1,6 +1,6 @@
 // Measures the gap between one holder of a key and the next, in round trips. The clients reach a real server through a
 // proxy that adds latency, and the gap is divided by the time of one read through that proxy.
-import { createLeases, type Lease, type LeaseClient, type LeaseStore } from 'holdfast'
+import { createLeases, type Lease, type LeaseStore, type Leases } from 'holdfast'
 import { etcdStore } from 'holdfast/etcd'
 import { postgresStore } from 'holdfast/postgres'
 import { redisStore } from 'holdfast/redis'
@@ -32,7 +32,7 @@ function connect(engine: Engine, port: number): [store: LeaseStore, disconnect?:
 /** `measure` receives a function that opens a client, and returns the gaps between consecutive holders in ms. */
 export function gapSubject(
   engine: Engine,
-  measure: (openClient: () => LeaseClient, seconds: number) => Promise<number[]>,
+  measure: (openClient: () => Leases, seconds: number) => Promise<number[]>,
 ): SampledSubject {
   return {
     name: engine,
@@ -58,7 +58,7 @@ export function gapSubject(
 }
 
 /** Returns the median time of a read on an idle connection. */
-async function measureRoundTrip(leases: LeaseClient): Promise<number> {
+async function measureRoundTrip(leases: Leases): Promise<number> {
   const timesMs: number[] = []
   for (let i = 0; i < 9; i++) {
     await realSleep(5)

@@ -1,5 +1,5 @@
 // The parts that the benchmarks of uncontended locks share: the keys, and the subjects that call Holdfast.
-import { createLeases, type LeaseClient, type LeaseStore } from 'holdfast'
+import { createLeases, type LeaseStore, type Leases } from 'holdfast'
 import { type Defer, HOLDFAST, type RateSubject } from '../harness/benchmark.js'
 
 export const TTL_MS = 30_000
@@ -11,7 +11,7 @@ type Open<Value> = (defer: Defer) => Promise<Value> | Value
 
 /** Opens a client on a store, for the benchmarks that no setup function covers. */
 export const leasesOn =
-  (openStore: Open<LeaseStore>): Open<LeaseClient> =>
+  (openStore: Open<LeaseStore>): Open<Leases> =>
   async (defer) => {
     const leases = createLeases({ store: await openStore(defer), ttlMs: TTL_MS })
     defer(() => leases.close())
@@ -28,7 +28,7 @@ export const acquireSubject = (openStore: Open<LeaseStore>, name = HOLDFAST): Ra
 })
 
 /** Calls `hold` as the guides do. The work reads `signal`, because a lease creates it lazily. */
-export const holdSubject = (openLeases: Open<LeaseClient>, name = HOLDFAST): RateSubject => ({
+export const holdSubject = (openLeases: Open<Leases>, name = HOLDFAST): RateSubject => ({
   name,
   async open(defer) {
     const leases = await openLeases(defer)

@@ -6,7 +6,7 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import type pg from 'pg'
-import type { LeaseClient } from '../../src/index.js'
+import type { Leases } from '../../src/index.js'
 import { waitUntil } from '../../test/servers/waiting.js'
 
 type Path = '/charges' | '/shipments'
@@ -42,7 +42,7 @@ export interface Shop {
   readonly urls: readonly [string, string]
   readonly pool: pg.Pool
   /** A client of the shop's store. */
-  readonly leases: LeaseClient
+  readonly leases: Leases
   readonly provider: Provider
 }
 

@@ -4,13 +4,13 @@ import { PassThrough, Readable, Writable } from 'node:stream'
 import { describe, expect, it } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
 import { once } from '../../src/idempotency/index.js'
-import type { LeaseClient } from '../../src/index.js'
+import type { Leases } from '../../src/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { Cluster } from '../tasks/cluster.js'
 
 const REFUSAL = /must not be a generator, a stream or an observable/
 
-type Call = (leases: LeaseClient, work: () => unknown, cluster: Cluster) => Promise<unknown>
+type Call = (leases: Leases, work: () => unknown, cluster: Cluster) => Promise<unknown>
 
 const CALLS: [string, Call][] = [
   ['hold', (leases, work) => leases.hold('k', work)],

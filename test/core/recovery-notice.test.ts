@@ -1,6 +1,6 @@
 // When a lease client prints that its store works again, in virtual time.
 import { beforeEach, expect, it, vi } from 'vitest'
-import { type ClientOptions, createLeases, type LeaseClient, type LeaseStore, StoreError } from '../../src/index.js'
+import { type ClientOptions, createLeases, type LeaseStore, type Leases, StoreError } from '../../src/index.js'
 import { type ClientFixture, createClientFixture } from '../client/fixture.js'
 import { collectGarbage } from '../http/garbage.js'
 import { captureWarnings } from './capture-warnings.js'
@@ -14,12 +14,12 @@ beforeEach(() => {
   printed = captureWarnings()
 })
 
-const openClient = (options: Partial<ClientOptions> = {}): LeaseClient => fixture.client(options)
+const openClient = (options: Partial<ClientOptions> = {}): Leases => fixture.client(options)
 const printedCodes = (): string[] => printed.map((line) => line.replace(/^HOLDFAST_(\w+):.*/s, '$1'))
 const recoveries = (): string[] => printed.filter((line) => line.startsWith('HOLDFAST_STORE_RECOVERED'))
 
 /** Tries to take a lock with each client, once a second. */
-async function lockEachSecond(seconds: number, ...clients: LeaseClient[]): Promise<void> {
+async function lockEachSecond(seconds: number, ...clients: Leases[]): Promise<void> {
   for (let second = 0; second < seconds; second++) {
     for (const [i, leases] of clients.entries()) leases.tryHold(`order:${i}`, () => {}).catch(() => {})
     await fixture.clock.advance(1_000)
@@ -27,7 +27,7 @@ async function lockEachSecond(seconds: number, ...clients: LeaseClient[]): Promi
 }
 
 /** Only acquires fail, so that no background withdrawal is left to fail or succeed later. */
-async function failEachSecond(seconds: number, ...clients: LeaseClient[]): Promise<void> {
+async function failEachSecond(seconds: number, ...clients: Leases[]): Promise<void> {
   fixture.net.always('acquire', DOWN)
   await lockEachSecond(seconds, ...clients)
   fixture.net.heal()

@@ -10,15 +10,7 @@ import { createCache } from '../../src/cache/index.js'
 import { addCheck } from '../../src/cli/commands/check.js'
 import { connectAs } from '../../src/cli/connect.js'
 import { telemetry } from '../../src/core/telemetry.js'
-import {
-  fixed,
-  type LeaseClient,
-  type OperatorClient,
-  type Schedule,
-  type ScheduleOptions,
-  scheduleEach,
-  systemClock,
-} from '../../src/index.js'
+import { fixed, type Leases, type Schedule, type ScheduleOptions, scheduleEach, systemClock } from '../../src/index.js'
 import { OtelObserver } from '../../src/otel/observer.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { faultyStore } from '../../src/testing/index.js'
@@ -61,7 +53,7 @@ class Fleet extends Cluster {
   }
 
   /** Starts a process that runs `main`. */
-  launch(main: (leases: LeaseClient) => unknown): Node {
+  launch(main: (leases: Leases) => unknown): Node {
     const earlierSourceCount = telemetry.readables.size
     const node = this.start()
     main(node.leases)
@@ -155,14 +147,14 @@ const listProblems = (json: unknown): string[] =>
 const hang = (): Promise<never> => new Promise(() => {})
 const fail = (): Promise<never> => Promise.reject(new Error('no such table'))
 
-function startAllTaskKinds(leases: LeaseClient): void {
+function startAllTaskKinds(leases: Leases): void {
   leases.schedule('billing', MINUTE_MS, () => {})
   leases.elect('mailer', untilAborted)
   leases.partition('orders', { count: 2 }, untilAborted)
 }
 
 /** Two processes run `main` for ten minutes. */
-const inTwoProcesses = (main: (leases: LeaseClient) => unknown) => (fleet: Fleet) => {
+const inTwoProcesses = (main: (leases: Leases) => unknown) => (fleet: Fleet) => {
   fleet.launch(main)
   fleet.launch(main)
   return fleet.runMinutes(10)
@@ -226,7 +218,7 @@ const INCIDENTS: Incident[] = [
       )
       await fleet.runMinutes(0.5)
 
-      await fleet.advanceUntilSettled((leases as OperatorClient).pause('sync:0'))
+      await fleet.advanceUntilSettled((leases as Leases).pause('sync:0'))
       await fleet.runMinutes(8)
 
       expect(fleet.latestValues('holdfast_schedule_paused')).toEqual({ sync: '0' })
@@ -351,7 +343,7 @@ const INCIDENTS: Incident[] = [
   {
     title: 'a job that is interrupted by a shutdown at every attempt',
     async play(fleet) {
-      const scheduleExport = (leases: LeaseClient) =>
+      const scheduleExport = (leases: Leases) =>
         leases.schedule('export', '1 0 * * *', { restartInterrupted: true }, untilAborted)
       for (let starts = 0; starts < 14; starts++) {
         const worker = fleet.launch(scheduleExport)
@@ -366,7 +358,7 @@ const INCIDENTS: Incident[] = [
     title: 'a resumed job without a worker',
     async play(fleet) {
       const worker = fleet.launch((leases) => leases.schedule('billing', MINUTE_MS, () => {}))
-      const operator = fleet.start().leases as OperatorClient
+      const operator = fleet.start().leases as Leases
       await fleet.runMinutes(1)
 
       await fleet.advanceUntilSettled(operator.pause('billing'))

@@ -1,6 +1,6 @@
 // Simulated clients of a quorum of memory stores. A test decides which nodes each client can reach, so that writes
 // succeed on only some nodes and their records diverge.
-import type { LeaseStore, OperatorClient } from '../../src/index.js'
+import type { LeaseStore, Leases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
 import { type Fault, faultyStore, seededRandom } from '../../src/testing/index.js'
@@ -24,7 +24,7 @@ export class SplitQuorum extends Cluster {
     this.nodes = Array.from({ length: nodeCount }, () => memoryStore({ clock: this.clock }))
   }
 
-  startClient(): Link & { leases: OperatorClient } {
+  startClient(): Link & { leases: Leases } {
     const { clock } = this
     const link: Link = { reachableNodes: ALL_NODES }
     const faultForNode = (index: number): Fault =>
@@ -32,7 +32,7 @@ export class SplitQuorum extends Cluster {
     const nodes = this.nodes.map((node, index) => faultyStore(node, { clock, faults: () => faultForNode(index) }))
 
     const { leases } = this.start({ store: quorumStore(nodes, { clock, random: this.#random }), ttlMs: 3_000 })
-    return Object.assign(link, { leases: leases as OperatorClient })
+    return Object.assign(link, { leases: leases as Leases })
   }
 
   /** Gives each node a different version of the record, as a series of partial writes would. */

@@ -10,14 +10,7 @@ import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import {
-  createLeases,
-  fixed,
-  type LeaseStore,
-  type OperatorClient,
-  scheduleEach,
-  systemClock,
-} from '../../src/index.js'
+import { createLeases, fixed, type LeaseStore, type Leases, scheduleEach, systemClock } from '../../src/index.js'
 import { etcdStore } from '../../src/stores/etcd/index.js'
 import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -145,7 +138,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   const hasSchedules = storeName !== 'quorum'
   const itWithSchedules = it.runIf(hasSchedules)
   /** Their holder names are 'a', 'b' and 'c'. */
-  let clients: OperatorClient[]
+  let clients: Leases[]
   /** The store of the first client. Its keys include the prefix `app/`. */
   let firstStore: LeaseStore
   beforeAll(async () => {
@@ -239,7 +232,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     const tomorrow = new Date(Date.now() + 86_400_000)
     const attempts: number[] = []
     const retryFailed = ({ attempt }: { attempt: number }) => (attempts.push(attempt) < 3 ? 100 : null)
-    const [clientA] = clients as [OperatorClient]
+    const [clientA] = clients as [Leases]
 
     // The first client closes after attempt 1, and the second after attempt 3.
     for (const lastAttempt of [1, 3]) {
@@ -321,7 +314,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   itWithSchedules(
     'a schedule set stores its problem over an older one or under the longest name, and list hides it',
     async () => {
-      const [clientA] = clients as [OperatorClient]
+      const [clientA] = clients as [Leases]
       // The name must leave room for the prefix and the `#permits` suffix.
       const longestName = 'broken'.padEnd(
         Math.min(512, firstStore.capabilities.keyBytesMax) - 'app/#permits'.length,
@@ -362,7 +355,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   )
 
   itWithSchedules('inspect and list show the last run of a schedule, and list hides its internal record', async () => {
-    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const [clientA, clientB] = clients as [Leases, Leases]
     const task = clientA.schedule('shown', 200, (run) => run.markDone())
     await waitPatientlyUntil('a run', async () => (await clientB.inspect('shown')).schedule?.lastRun?.outcome === 'ok')
     await task.stop()
@@ -378,7 +371,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   itWithSchedules(
     'an error with unusual characters is stored, and a paused schedule starts only the requested run',
     async () => {
-      const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+      const [clientA, clientB] = clients as [Leases, Leases]
       const readDetails = async () => (await clientB.inspect('failing')).scheduleDetails
       await using leases = createLeases({
         store: firstStore,
@@ -408,7 +401,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   )
 
   it('an election records the start and end of its term, and forget deletes the record', async () => {
-    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const [clientA, clientB] = clients as [Leases, Leases]
     const readRecord = () => firstStore.inspect('app/retired#terms')
 
     const task = clientA.elect('retired', untilAborted)
@@ -421,7 +414,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   })
 
   it('hold with a list of keys holds all of them during the work, and then releases all of them', async () => {
-    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const [clientA, clientB] = clients as [Leases, Leases]
 
     await clientA.hold(['seat:2', 'seat:1'], { waitMs: WAIT_MS }, async ({ grants }) => {
       expect(grants.map(({ key }) => key)).toEqual(['app/seat:1', 'app/seat:2'])
@@ -475,7 +468,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   const RENEW_OFTEN = { renewEveryMs: 200 }
 
   it('a revoked holder keeps the key until it has finished', async () => {
-    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const [clientA, clientB] = clients as [Leases, Leases]
 
     const revokedToken = await clientA.hold('revoked', RENEW_OFTEN, async (lease) => {
       expect(await clientB.revoke('revoked')).toMatchObject([{ holder: 'a' }])
@@ -492,7 +485,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   })
 
   it('a holder that is revoked by force loses its lease', async () => {
-    const [clientA, clientB] = clients as [OperatorClient, OperatorClient]
+    const [clientA, clientB] = clients as [Leases, Leases]
     const lease = await clientA.acquire('forced', RENEW_OFTEN)
 
     await clientB.revoke('forced', { force: true })
@@ -503,7 +496,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
   })
 
   it('the web UI shows a leader with its standby, a schedule, and how a term ended', async () => {
-    const [clientA, clientB, clientC] = clients as [OperatorClient, OperatorClient, OperatorClient]
+    const [clientA, clientB, clientC] = clients as [Leases, Leases, Leases]
     const ui = createUi({ leases: clientC })
     const leader = clientA.elect('shown/leader', untilAborted)
     await waitPatientlyUntil('a leader', () => leader.lease)

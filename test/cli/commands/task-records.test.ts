@@ -1,12 +1,12 @@
 // `ls` and `show` on a store in which the library has real schedules and partitions.
 import { DatabaseSync } from '@photostructure/sqlite'
-import { createLeases, type LeaseClient } from 'holdfast'
+import { createLeases, type Leases } from 'holdfast'
 import { sqliteStore } from 'holdfast/sqlite'
 import { expect, it, onTestFinished } from 'vitest'
 import { waitUntil } from '../../servers/waiting.js'
 import { createWorkspace, type Workspace } from '../harness.js'
 
-function createClient(workspace: Workspace, holder: string): LeaseClient {
+function createClient(workspace: Workspace, holder: string): Leases {
   const leases = createLeases({
     store: sqliteStore({ path: workspace.file('leases.db'), Database: DatabaseSync }),
     holder,

@@ -2,7 +2,7 @@
 // reader, like a web UI that has just been opened.
 import type { ClientContext } from '../../../src/client/context.js'
 import { sleep } from '../../../src/core/sleep.js'
-import type { OperatorClient } from '../../../src/index.js'
+import type { Leases } from '../../../src/index.js'
 import { HealthReader } from '../../../src/tasks/health/health-reader.js'
 import { detectProblems } from '../../../src/tasks/health/problems.js'
 import type { TaskStatus } from '../../../src/tasks/health/status.js'
@@ -28,7 +28,7 @@ export class ObservedCluster extends Cluster {
 
   /** Runs an operator's command, and advances time until it has finished. */
   operate(action: 'runNow' | 'pause' | 'resume' | 'forget', name = 'job'): Promise<boolean> {
-    return this.advanceUntilSettled((this.observer.leases as OperatorClient)[action](name))
+    return this.advanceUntilSettled((this.observer.leases as Leases)[action](name))
   }
 
   readHealth() {

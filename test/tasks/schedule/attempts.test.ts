@@ -5,7 +5,7 @@ import {
   type CurrentRun,
   exponential,
   fixed,
-  type OperatorClient,
+  type Leases,
   type Schedule,
   type ScheduleOptions,
   type Situation,
@@ -50,7 +50,7 @@ function setWorkSequence(...sequence: Work[]): void {
   work = (run, node) => (sequence.length > 1 ? sequence.shift() : sequence[0])?.(run, node)
 }
 
-const operator = () => cluster.observer.leases as OperatorClient
+const operator = () => cluster.observer.leases as Leases
 const readDetails = async () => (await cluster.advanceUntilSettled(operator().inspect('job'))).scheduleDetails
 const readProgressRecord = async () => Object((await cluster.store.inspect('job#last', { timeoutMs: SECOND }))?.meta)
 /** The delay that each failure announced, or undefined if no attempt was to follow. */
@@ -118,7 +118,7 @@ describe('a failed run', () => {
 
     expect(starts).toEqual(['10@10', '10@11', '10@12'])
     // `forget` would reject if the schedule were still running.
-    expect(await cluster.advanceUntilSettled((leases as OperatorClient).forget('job'))).toBe(true)
+    expect(await cluster.advanceUntilSettled((leases as Leases).forget('job'))).toBe(true)
   })
 
   it('a retry waits until minHoldMs has passed, and retryInMs includes that wait', async () => {

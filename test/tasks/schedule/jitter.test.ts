@@ -1,7 +1,7 @@
 // `jitterMs` delays the start of a run, and every other rule counts from that start. The tests run in virtual time, from
 // 00:55. With an hour of jitter, the hourly schedule `job` starts at 46 min 57 s past the hour.
 import { beforeEach, describe, expect, it } from 'vitest'
-import { fixed, type OperatorClient, type Schedule, type ScheduleOptions } from '../../../src/index.js'
+import { fixed, type Leases, type Schedule, type ScheduleOptions } from '../../../src/index.js'
 import { detectProblems } from '../../../src/tasks/health/problems.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
 import { DAY, HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
@@ -51,7 +51,7 @@ async function pauseBetween(from: string, until: string): Promise<void> {
 }
 
 const requestRunFor = (time: string) =>
-  cluster.advanceUntilSettled((cluster.observer.leases as OperatorClient).runNow('job', { scheduledFor: dateOf(time) }))
+  cluster.advanceUntilSettled((cluster.observer.leases as Leases).runNow('job', { scheduledFor: dateOf(time) }))
 
 const readNextRun = async () =>
   (await cluster.advanceUntilSettled(cluster.observer.leases.inspect('job'))).schedule?.nextRun

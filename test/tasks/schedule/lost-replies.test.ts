@@ -1,7 +1,7 @@
 // An operator's action takes several store calls. It must take effect exactly once, whichever of their replies is lost,
 // and must not undo what another process does in the meantime. The tests run in virtual time.
 import { describe, expect, it } from 'vitest'
-import { type OperatorClient, StoreError } from '../../../src/index.js'
+import { type Leases, StoreError } from '../../../src/index.js'
 import type { Fault } from '../../../src/testing/index.js'
 import { MIDNIGHT, untilAborted } from '../cluster.js'
 import { DAY, MINUTE, ObservedCluster, SECOND } from '../health/observed-cluster.js'
@@ -11,7 +11,7 @@ const YESTERDAY = new Date(MIDNIGHT - DAY)
 /** One worker with a daily job. No scheduled run comes due during a test, so every run is a manual one. */
 class DailyJobCluster extends ObservedCluster {
   readonly workerNode = this.start()
-  readonly worker = this.workerNode.leases as OperatorClient
+  readonly worker = this.workerNode.leases as Leases
   runCount = 0
   shouldFail = false
   readonly job = this.worker.schedule('job', DAY, () => {
@@ -38,7 +38,7 @@ class DailyJobCluster extends ObservedCluster {
 
 interface Scenario {
   prepare?(cluster: DailyJobCluster): unknown
-  action(operator: OperatorClient): Promise<unknown>
+  action(operator: Leases): Promise<unknown>
   /** What another process does right after the reply is lost, before the operator can retry. */
   concurrentAction?(cluster: DailyJobCluster): Promise<unknown>
   /** `result` is the value or the error of `action`, and `concurrentResult` is the value of `concurrentAction`. */
@@ -61,7 +61,7 @@ async function loseEachReply(fault: Fault, { prepare, action, concurrentAction, 
       return fault
     }
     const { leases, network } = cluster.start({ faults })
-    const operator = leases as OperatorClient
+    const operator = leases as Leases
 
     let result = await cluster.advanceUntilSettled(action(operator).catch((error) => error))
     // An action that has failed in a read has changed nothing, so the operator repeats it.
@@ -160,7 +160,7 @@ it('runNow writes a lost request again, although an earlier manual run for that 
   // whether its request has been served.
   const { leases, network } = cluster.start()
   network.next('acquire', { dropBefore: true })
-  const runNowResult = (leases as OperatorClient).runNow('job', { scheduledFor: YESTERDAY })
+  const runNowResult = (leases as Leases).runNow('job', { scheduledFor: YESTERDAY })
   await cluster.advance(100)
   await cluster.operate('pause')
   await cluster.advance(MINUTE)
@@ -177,7 +177,7 @@ it('pause writes again if the store has lost the record since the first write', 
   // The write is applied, but its reply is lost. Before the retry, a forced revoke deletes the control record.
   const { leases, network } = cluster.start()
   network.next('acquire', { dropAfter: true })
-  const pauseResult = (leases as OperatorClient).pause('job')
+  const pauseResult = (leases as Leases).pause('job')
   await cluster.advance(100)
   await cluster.store.revoke('job#ctrl', { force: true })
 
@@ -195,7 +195,7 @@ it("runNow returns false if another operator's request for that time is pending 
   const slowOperator = cluster.start()
   slowOperator.network.next('acquire', { delayBeforeMs: 100 })
   cluster.workerNode.network.next('acquire', {}, {}, {}, { delayBeforeMs: 500 })
-  const calls = [slowOperator.leases as OperatorClient, cluster.worker].map((client) =>
+  const calls = [slowOperator.leases as Leases, cluster.worker].map((client) =>
     client.runNow('job', { scheduledFor: YESTERDAY }),
   )
 

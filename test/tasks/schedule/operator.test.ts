@@ -3,7 +3,7 @@
 //
 // The tests run in virtual time, which starts at midnight.
 import { beforeEach, describe, expect, it } from 'vitest'
-import { type OperatorClient, type ScheduleOptions, StoreError } from '../../../src/index.js'
+import { type Leases, type ScheduleOptions, StoreError } from '../../../src/index.js'
 import { seededRandom } from '../../../src/testing/index.js'
 import { type Node, untilAborted } from '../cluster.js'
 import { HOUR, MINUTE, msSinceMidnight, ObservedCluster, SECOND, sleepOn } from '../health/observed-cluster.js'
@@ -281,7 +281,7 @@ describe('runNow', () => {
 
 describe('an action on the client that runs the schedule', () => {
   it('runNow works immediately after the first call of schedule, and its runs do not wait for a poll', async () => {
-    const leases = startWorker({ everyMs: MINUTE }).leases as OperatorClient
+    const leases = startWorker({ everyMs: MINUTE }).leases as Leases
 
     for (const expectedRunCount of [1, 2]) {
       expect(await cluster.advanceUntilSettled(leases.runNow('job'))).toBe(true)
@@ -295,7 +295,7 @@ describe('an action on the client that runs the schedule', () => {
     const node = startWorker({ everyMs: MINUTE })
     node.network.next('acquire', { delayBeforeMs: 500 })
 
-    expect(await cluster.advanceUntilSettled((node.leases as OperatorClient).pause('job'))).toBe(true)
+    expect(await cluster.advanceUntilSettled((node.leases as Leases).pause('job'))).toBe(true)
 
     expect((await readDetails())?.pausedAt).toBeInstanceOf(Date)
     await cluster.advance(5 * MINUTE)
@@ -304,13 +304,13 @@ describe('an action on the client that runs the schedule', () => {
 
   it('pause returns although a lock on the same key keeps the schedule from writing its first record', async () => {
     await cluster.advanceUntilSettled(cluster.observer.leases.acquire('job'))
-    const leases = startWorker({ everyMs: MINUTE }).leases as OperatorClient
+    const leases = startWorker({ everyMs: MINUTE }).leases as Leases
 
     expect(await cluster.advanceUntilSettled(leases.pause('job'))).toBe(true)
   })
 
   it('runNow rejects if the schedule was stopped before it wrote its first record', async () => {
-    const leases = cluster.start().leases as OperatorClient
+    const leases = cluster.start().leases as Leases
     void leases.schedule('job', MINUTE, () => {}).stop()
 
     await expect(cluster.advanceUntilSettled(leases.runNow('job'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })

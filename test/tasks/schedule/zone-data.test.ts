@@ -5,7 +5,7 @@
 // A time such as `10T11:00` is a day of that month and a time in UTC. Each test begins at `10T09:50`.
 import { describe, expect, it, vi } from 'vitest'
 import { deferred } from '../../../src/core/deferred.js'
-import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../../src/index.js'
+import type { LeaseEvent, Leases, ScheduleOptions } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { compileCron } from '../../../src/tasks/schedule/cron.js'
 import { handledUntilMs, parseProgress } from '../../../src/tasks/schedule/progress.js'
@@ -60,14 +60,14 @@ class Fleet {
     this.#method = method
   }
 
-  connect(library: Library): OperatorClient {
+  connect(library: Library): Leases {
     const onEvent = (event: LeaseEvent): void => {
       if (event.type === 'run-skipped') this.runLog.push(`skipped ${formatTime(event.scheduledFor)}`)
     }
     return library.createLeases({ store: this.store, clock: this.clock, closeStore: false, onEvent })
   }
 
-  start(library: Library, cron: string, { timezone = ZONE, work, ...options }: JobOptions = {}): OperatorClient {
+  start(library: Library, cron: string, { timezone = ZONE, work, ...options }: JobOptions = {}): Leases {
     const leases = this.connect(library)
     const job = ({ scheduledFor }: { scheduledFor: Date }): unknown => {
       this.runLog.push(formatTime(scheduledFor))

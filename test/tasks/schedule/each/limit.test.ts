@@ -1,7 +1,7 @@
 // The `limit` option of `scheduleEach` caps concurrent runs across all processes: each run needs a permit from the
 // semaphore `sync#permits`. Time is virtual. By default, six entries are due at 00:10, and each run takes two minutes.
 import { beforeEach, describe, expect, it } from 'vitest'
-import { fixed, type LeaseEvent, type OperatorClient, scheduleEach } from '../../../../src/index.js'
+import { fixed, type LeaseEvent, type Leases, scheduleEach } from '../../../../src/index.js'
 import { HealthReader } from '../../../../src/tasks/health/health-reader.js'
 import { detectProblems } from '../../../../src/tasks/health/problems.js'
 import type { FaultyCall } from '../../../../src/testing/index.js'
@@ -422,7 +422,7 @@ describe('an entry that is requested again after each run', () => {
     freshCluster.runMs = 100
     freshCluster.shouldFail = () => true
     const onEvent = ({ type }: LeaseEvent): void => {
-      if (type === 'work-failed') void (leases as OperatorClient).runNow('sync:1', { retry })
+      if (type === 'work-failed') void (leases as Leases).runNow('sync:1', { retry })
     }
     const { leases } = freshCluster.startWorker(options, { onEvent })
 

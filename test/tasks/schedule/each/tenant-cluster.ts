@@ -5,7 +5,7 @@ import {
   type EntryId,
   type EntryRun,
   type LeaseEvent,
-  type OperatorClient,
+  type Leases,
   type ScheduleEachOptions,
   type ScheduleEntry,
   type ScheduleSet,
@@ -68,8 +68,8 @@ export class TenantCluster extends ObservedCluster {
     return this.runs.filter(({ end }) => end === undefined)
   }
 
-  get operator(): OperatorClient {
-    return this.observer.leases as OperatorClient
+  get operator(): Leases {
+    return this.observer.leases as Leases
   }
 
   /** Also marks the node's runs as aborted, because a crashed process cannot record their end. */
