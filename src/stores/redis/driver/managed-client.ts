@@ -1,5 +1,5 @@
-// With `redisConnection(create)`, Holdfast owns the clients that `create` returns. ioredis and node-redis connect,
-// close and report errors differently, so this file gives them one lifecycle. It never changes a client's options.
+// Holdfast owns the clients of `redisConnection` and of the CLI. ioredis and node-redis connect, close and report errors
+// differently, so this file gives them one lifecycle. It never changes a client's options.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { createDriver } from './client.js'
 import { type ClosableConnection, destroyAfterConnecting } from './node-redis-close.js'
@@ -8,6 +8,8 @@ import type { OwnedClient } from './replacing-driver.js'
 export interface ManagedClient extends OwnedClient {
   readonly client: object
   connect(): Promise<unknown>
+  /** Starts again after `connect` has rejected. Missing for ioredis, whose options decide whether it gives up. */
+  connectAgain?(): Promise<unknown>
 }
 
 interface ClientEvents {
@@ -29,7 +31,7 @@ interface Ioredis extends Emitter {
 
 type NodeRedis = Emitter & ClosableConnection & { readonly isOpen: boolean; connect(): Promise<unknown> }
 
-type Lifecycle = Pick<ManagedClient, 'connect' | 'close'>
+type Lifecycle = Pick<ManagedClient, 'connect' | 'connectAgain' | 'close'>
 
 const isIoredis = (client: Ioredis | NodeRedis): client is Ioredis => 'status' in client
 
@@ -62,21 +64,21 @@ export function manageClient(created: unknown, events: ClientEvents): ManagedCli
   for (const event of ['error', 'node error', 'sentinelError', 'node-error']) client.on(event, onError)
   client.on('ready', onReady)
 
-  const { connect, close } = isIoredis(client)
-    ? ioredisLifecycle(client)
+  const lifecycle = isIoredis(client)
+    ? ioredisLifecycle(client, onError)
     : nodeRedisLifecycle(client, { onError, onReady })
   return {
+    ...lifecycle,
     client,
     driver,
-    connect,
     close() {
       isClosed = true
-      close()
+      lifecycle.close()
     },
   }
 }
 
-function ioredisLifecycle(client: Ioredis): Lifecycle {
+function ioredisLifecycle(client: Ioredis, onError: ClientEvents['onError']): Lifecycle {
   const closedError = (): Error => new Error('Connection is closed.')
   const connected = new Promise((resolve, reject) => {
     client.on('ready', resolve)
@@ -91,7 +93,7 @@ function ioredisLifecycle(client: Ioredis): Lifecycle {
 
   return {
     connect() {
-      if (client.status === 'wait') client.connect().catch(() => {}) // The client retries, and emits its errors.
+      if (client.status === 'wait') client.connect().catch(onError) // The client retries by itself.
       return connected
     },
     close() {
@@ -105,14 +107,14 @@ function ioredisLifecycle(client: Ioredis): Lifecycle {
 
 function nodeRedisLifecycle(client: NodeRedis, { onError, onReady }: ClientEvents): Lifecycle {
   let connected: Promise<unknown> | undefined
+  const startConnecting = (): Promise<unknown> => {
+    connected = client.connect()
+    connected.then(onReady, onError)
+    return connected
+  }
   return {
-    connect() {
-      if (connected === undefined) {
-        connected = client.connect()
-        connected.then(onReady, onError)
-      }
-      return connected
-    },
+    connect: () => connected ?? startConnecting(),
+    connectAgain: startConnecting,
     close() {
       if (connected !== undefined) destroyAfterConnecting([connected], client)
     },
