@@ -476,6 +476,18 @@ describe('the CLI on a quorum of Redis servers', () => {
     }
   })
 
+  it('run does not fall back to database 0 on a node that has no database with the given number', async (test) => {
+    const nodes = await Promise.all([RedisServer.start(), RedisServer.start(), RedisServer.start()])
+    test.onTestFinished(async () => void (await Promise.all(nodes.map((node) => node.stop()))))
+    const [misconfigured, ...others] = nodes
+    const urls = [`${redisUrl(misconfigured.port)}/99`, ...others.map(({ port }) => redisUrl(port))]
+    const workspace = createWorkspaceOn(`quorum:${urls.join(',')},nodeTimeoutMs=3000`)
+
+    expect((await workspace.holdfast('run', 'k', '--', 'true')).code).toBe(0)
+
+    expect(await redisCli(misconfigured.port, 'keys', '*')).toBe('')
+  })
+
   it('schedule exits with 64, and advises another store', async () => {
     const workspace = createWorkspaceOn(`quorum:${nextDatabaseUrl()}`)
 

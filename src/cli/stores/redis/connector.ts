@@ -1,6 +1,5 @@
-// The interface through which the command connects with either Redis client, and the settings that both use.
+// The settings from which the CLI creates a client of either Redis library.
 import { backoffMs } from '../../../core/backoff.js'
-import type { RedisClient } from '../../../stores/redis/index.js'
 import type { Host, TlsOptions } from '../url.js'
 
 /** A parsed Redis URL. */
@@ -22,31 +21,6 @@ export interface RedisTarget {
         readonly password: string | undefined
       }
     | { readonly is: 'cluster'; readonly hosts: readonly Host[] }
-}
-
-export interface ConnectEvents {
-  /** Commands can be sent. */
-  onReady(): void
-  /** An attempt has failed. */
-  onError(error: Error): void
-  /** One of several servers has failed; others may still answer. */
-  onDetail(error: Error): void
-}
-
-export interface Connector {
-  readonly client: RedisClient
-  /** Starts to connect, and retries until `close`. */
-  connect(events: ConnectEvents): void
-  /**
-   * Called when the wait for the first connection has failed. Until the client connects, commands then fail at once
-   * instead of being queued. This matters in a quorum, which carries on without an unreachable server. When that server
-   * came back, it would get the queued commands much too late.
-   */
-  failFast(): void
-  /** The addresses of a Cluster's masters, in the same order as the store lists them. */
-  masters(): readonly Host[]
-  /** Ends the connection, at once. */
-  close(): void
 }
 
 export const COMMAND_TIMEOUT_MS = 5_000

@@ -1,34 +1,13 @@
-// Connects to Redis through ioredis, or its fork iovalkey.
+// Creates a client of ioredis, or its fork iovalkey.
 import type { Cluster, Redis, RedisOptions } from 'ioredis'
 import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
 import { omitUndefined } from '../url.js'
-import { COMMAND_TIMEOUT_MS, type Connector, type RedisTarget, reconnectDelayMs } from './connector.js'
+import { COMMAND_TIMEOUT_MS, type RedisTarget, reconnectDelayMs } from './connector.js'
 
 /** How long a hung connection may delay the exit of this process. */
 const DISCONNECT_TIMEOUT_MS = 100
 
-export function ioredisConnector(module: typeof import('ioredis'), target: RedisTarget): Connector {
-  const client = createClient(module, target)
-  return {
-    client,
-    connect({ onReady, onError, onDetail }) {
-      client.once('ready', onReady)
-      client.on('error', onError).on('node error', onDetail).on('sentinelError', onDetail)
-      client.connect().catch(onDetail)
-    },
-    failFast() {
-      client.options.enableOfflineQueue = false
-      client.once('ready', () => {
-        client.options.enableOfflineQueue = true
-      })
-    },
-    masters: () =>
-      'nodes' in client ? client.nodes('master').map(({ options: { host = '', port = 0 } }) => ({ host, port })) : [],
-    close: () => client.disconnect(),
-  }
-}
-
-function createClient(
+export function createIoredisClient(
   module: typeof import('ioredis'),
   { user, password, db, tls, family, at: topology }: RedisTarget,
 ): Redis | Cluster {
@@ -72,4 +51,15 @@ function createClient(
         ...(tls === undefined ? {} : { dnsLookup: (address, callback) => callback(null, address) }),
       })
   }
+}
+
+/**
+ * Until the client connects, commands fail at once instead of being queued. This matters in a quorum, which carries on
+ * without an unreachable server. When that server came back, it would get the queued commands much too late.
+ */
+export function failFastUntilReady(client: Redis | Cluster): void {
+  client.options.enableOfflineQueue = false
+  client.once('ready', () => {
+    client.options.enableOfflineQueue = true
+  })
 }

@@ -1,37 +1,9 @@
-// Connects to Redis through node-redis, the package `redis`.
+// Creates a client of node-redis, the package `redis`.
 
-import { destroy } from '../../../stores/redis/driver/node-redis-close.js'
 import { CliError, EXIT } from '../../exit.js'
 import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
 import { omitUndefined } from '../url.js'
-import { COMMAND_TIMEOUT_MS, type Connector, type RedisTarget, reconnectDelayMs } from './connector.js'
-
-export function nodeRedisConnector(module: typeof import('redis'), target: RedisTarget): Connector {
-  checkVersion(module, target)
-  const client = createClientForTarget(module, target)
-  let isClosed = false
-  return {
-    client: client as Connector['client'],
-    connect({ onReady, onError, onDetail }) {
-      client.on('error', onError).on('client-error', ({ error }: { error: Error }) => onDetail(error))
-      // With a single server, node-redis keeps retrying on its own. With Sentinel or a Cluster, it gives up once all
-      // hosts have failed, so this function starts it again.
-      const connect = (attempt: number): void => {
-        client.connect().then(onReady, (error: Error) => {
-          onError(error)
-          if (!isClosed) setTimeout(connect, reconnectDelayMs(attempt), attempt + 1)
-        })
-      }
-      connect(0)
-    },
-    failFast() {}, // `disableOfflineQueue` has this effect already
-    masters: () => ('masters' in client ? client.masters.map(({ host, port }) => ({ host, port })) : []),
-    close() {
-      isClosed = true
-      if (client.isOpen) destroy(client)
-    },
-  }
-}
+import { COMMAND_TIMEOUT_MS, type RedisTarget, reconnectDelayMs } from './connector.js'
 
 /** Recognizes a release by its functions, because the package does not export its version. */
 function checkVersion(
@@ -52,10 +24,11 @@ function checkVersion(
     throw tooOldError('a Cluster', '4.6')
 }
 
-function createClientForTarget(
-  { createClient, createCluster, createSentinel }: typeof import('redis'),
-  { user, password, db, tls, family, at: topology }: RedisTarget,
-) {
+export function createNodeRedisClient(module: typeof import('redis'), target: RedisTarget) {
+  checkVersion(module, target)
+  const { createClient, createCluster, createSentinel } = module
+  const { user, password, db, tls, family, at: topology } = target
+
   const tlsOptions = tls === undefined ? {} : { tls: true as const, ...tls }
   const common = {
     disableOfflineQueue: true,
