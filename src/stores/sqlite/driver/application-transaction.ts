@@ -1,12 +1,8 @@
 // Helpers for fences and `onceInTransaction`. Their writes must commit together with the application's, so they run in
 // the application's transaction.
 
-import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { warn } from '../../../core/warnings.js'
-import { tablesRepairedWarning } from '../../shared/sql/schema.js'
-import { inWriteTransaction, prepareReader, type SqliteDatabase } from './client.js'
-import { isMissingTable } from './failure.js'
+import { inWriteTransaction, type SqliteDatabase } from './client.js'
 import { warnIfCanLoseWrites } from './version.js'
 
 /** The application's connection, of any supported driver. */
@@ -51,54 +47,12 @@ const isLibsql = (db: SqliteTransactionDatabase): boolean => 'sync' in db
 
 /**
  * Works around libsql: if a prepared statement fails with BUSY, libsql leaves it unfinished, and commits none of the
- * application's later writes. So this takes the write lock beforehand, or throws BUSY, with a no-op DELETE in `exec`.
+ * application's later writes. So this takes the write lock beforehand, or throws BUSY. Inside a transaction, it does so
+ * with a no-op DELETE in `exec`.
  */
-export function takeWriteLock(db: SqliteTransactionDatabase, quotedTable: string): void {
-  if (isLibsql(db)) db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
-}
-
-/** Like `takeWriteLock`, for a write that may also run outside a transaction. */
 export function withWriteLock<Result>(db: SqliteTransactionDatabase, quotedTable: string, write: () => Result): Result {
-  if (isLibsql(db) && !isInTransaction(db)) return inWriteTransaction(db, write)
-  takeWriteLock(db, quotedTable)
+  if (!isLibsql(db)) return write()
+  if (!isInTransaction(db)) return inWriteTransaction(db, write)
+  db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
   return write()
-}
-
-interface ApplicationTable {
-  readonly name: string
-  readonly createSql: string
-  /** The consequence of dropping the table, for the warning. */
-  readonly loss: string
-  readonly clock: Clock
-}
-
-type WithTable = <Result>(db: SqliteTransactionDatabase, run: () => Result) => Result
-
-export function createTableOnDemand({ name, createSql, loss, clock }: ApplicationTable): WithTable {
-  /**
-   * For each connection, SQLite's `schema_version` at a time when the table existed. The table can disappear in two
-   * ways. If it is dropped, the version rises, and the user is warned of lost data. If the transaction that created the
-   * table is rolled back, the version falls, and no warning is needed.
-   */
-  const versionWithTable = new WeakMap<SqliteTransactionDatabase, number>()
-  const readSchemaVersion = (db: SqliteTransactionDatabase) =>
-    Number(prepareReader(db, 'PRAGMA schema_version').first()?.[0])
-
-  return (db, run) => {
-    try {
-      const result = run()
-      if (!versionWithTable.has(db)) versionWithTable.set(db, readSchemaVersion(db))
-      return result
-    } catch (error) {
-      if (!isMissingTable(error)) throw error
-
-      const currentVersion = readSchemaVersion(db)
-      const knownVersion = versionWithTable.get(db)
-      const wasDropped = knownVersion !== undefined && currentVersion > knownVersion
-      db.exec(createSql)
-      versionWithTable.set(db, readSchemaVersion(db))
-      if (wasDropped) warn(clock, tablesRepairedWarning({ name: 'the table', loss }, [name]))
-      return run()
-    }
-  }
 }

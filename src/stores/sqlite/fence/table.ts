@@ -2,36 +2,11 @@
 // rows, so that the same code runs on a synchronous driver and through an asynchronous ORM.
 import { type FencePruneOptions, PRUNE_BATCH_SIZE, parsePruneOptions } from '../../../fence/prune.js'
 import { isOldTokenSql } from '../../shared/sql/fence.js'
-import { detectOrm } from '../../shared/sql/orms.js'
-import { quoteIdentifier, type SqliteTransactionDatabase, withWriteLock } from '../driver/application-transaction.js'
-import { prepareReader, type RowValues } from '../driver/client.js'
-import { runThroughOrm, type SqlSteps } from '../driver/orm.js'
+import { quoteIdentifier } from '../driver/application-transaction.js'
+import type { SqlSteps } from '../driver/steps.js'
 
 /** 2440587.5 is the Julian day on which 1970 began. */
 const NOW_MS_SQL = "SELECT CAST(round((julianday('now') - 2440587.5) * 86400000) AS TEXT) AS ms"
-
-export function runSqlSteps<Result>(
-  db: unknown,
-  quotedTable: string,
-  steps: SqlSteps<Result>,
-): Result | Promise<Result> {
-  if (detectOrm(db)) return runThroughOrm(db, steps)
-
-  const connection = db as SqliteTransactionDatabase
-  let step = steps.next()
-  while (!step.done) {
-    const [sql, ...values] = step.value
-    // better-sqlite3 cannot read from a statement that returns no rows.
-    if (sql.startsWith('CREATE')) {
-      connection.exec(sql)
-      step = steps.next([])
-    } else {
-      const run = (): RowValues[] => prepareReader(connection, sql).all(...values)
-      step = steps.next(sql.startsWith('DELETE') ? withWriteLock(connection, quotedTable, run) : run())
-    }
-  }
-  return step.value
-}
 
 function* tableExists(table: string): SqlSteps<boolean> {
   const rows = yield [
