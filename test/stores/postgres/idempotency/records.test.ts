@@ -234,6 +234,27 @@ describe('postgres records', () => {
     })
   })
 
+  it('a withdrawal frees a key that its claim has taken in a commit that is still pending', async () => {
+    const records = postgresRecords(pool, { table: 'pending' })
+    const earlierRequest = makeBeginRequest()
+    await beginOrThrow(records, earlierRequest)
+    await records.finish(earlierRequest, { is: 'forgotten' }, 1)
+    const request = makeBeginRequest()
+    const tx = await pool.connect()
+    await tx.query('begin')
+    await records.inTransaction.begin(tx, request)
+
+    let isWithdrawn = false
+    const withdrawal = records.withdraw(request).then(() => (isWithdrawn = true))
+    const isWaiting = async () => (await server.sql('select 1 from pg_locks where not granted')).length > 0
+    await waitUntil('the withdrawal waits or ends', async () => isWithdrawn || (await isWaiting()))
+    await tx.query('commit')
+    tx.release()
+    await withdrawal
+
+    expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'run' })
+  })
+
   it('after close, begin, finish and prune reject with outcome none', async () => {
     const records = postgresRecords(pool, { table: 'closed' })
     await records.close()
