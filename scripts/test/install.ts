@@ -1,8 +1,9 @@
-// Installs the servers and tools that the tests need, as far as this user's privileges allow, and explains how to get
-// the rest.
+// Installs the servers, tools and clients that the tests need, as far as this user's privileges allow, and explains how
+// to get the rest.
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { ROOT } from '../../test/runner/projects.js'
 import {
   CI_MAJORS,
   CONDA_FOLDER,
@@ -14,6 +15,7 @@ import {
   readProgramVersion,
   versionFolder,
 } from '../../test/servers/programs.js'
+import { isInstalled, NPM_CI } from './installed.mjs'
 import type { Job } from './job.js'
 
 const MICROMAMBA = 'https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html'
@@ -35,6 +37,18 @@ const SERVERS: readonly ProgramName[] = [
   'nats-server',
   'kube-apiserver',
 ]
+
+/** The folders with a lock file whose packages only tests use. */
+const CLIENT_FOLDERS = [
+  'test/clients',
+  'test/clients/orms',
+  'test/clients/prisma7',
+  'test/clients/oldest',
+  'test/clients/latest',
+]
+
+/** Optimising SQLite takes the compiler minutes. Only the benchmarks need that, and CI does not measure them. */
+const UNOPTIMISED = { CFLAGS: '-O0', CXXFLAGS: '-O0' }
 
 /** A failed installation fails no test: the tests that need the program are skipped, or fail with CI set. */
 export async function installPrograms(
@@ -76,6 +90,28 @@ export async function installCiVersions(job: Job): Promise<void> {
     ...pathsIn(await installVersion(job, 'redis-server', CI_MAJORS.redis), REDIS_PROGRAMS),
   })
   for (const name of ['node', 'postgres', 'redis-server']) await job.check([join(links, name), '--version'])
+}
+
+export async function installClients(job: Job): Promise<void> {
+  for (const folder of CLIENT_FOLDERS) {
+    const cwd = join(ROOT, folder)
+    if (!isInstalled(cwd) || (folder === 'test/clients' && !canLoadAddon(cwd))) {
+      job.print(`installing the packages of ${folder} with npm ci\n`)
+      await job.check(['npm', ...NPM_CI], { cwd, env: { ...addonBuildEnv(), ...(process.env.CI && UNOPTIMISED) } })
+    }
+    await job.check(['npm', 'run', '--silent', '--if-present', 'generate'], { cwd })
+  }
+}
+
+/** Whether better-sqlite3 was compiled for this Node. Each major version needs its own build. */
+const canLoadAddon = (cwd: string): boolean =>
+  spawnSync(process.execPath, ['-e', "require('better-sqlite3')(':memory:')"], { cwd }).status === 0
+
+/** test/clients installs its own Node, which install scripts find first. Addons have to be built for this Node. */
+function addonBuildEnv(): NodeJS.ProcessEnv {
+  const prefix = dirname(dirname(process.execPath))
+  const hasHeaders = existsSync(join(prefix, 'include/node/node.h'))
+  return { npm_config_target: process.versions.node, ...(hasHeaders && { npm_config_nodedir: prefix }) }
 }
 
 /**

@@ -7,16 +7,22 @@ import { ROOT } from '../../test/runner/projects.js'
 import type { Summary } from '../../test/runner/summary.js'
 import { Job } from './job.js'
 import { lastLines } from './last-lines.js'
-import { formatListing, LEFT_OUT, type Plan, planOf, USAGE, UsageError } from './plan.js'
-import { STAGES, type Step } from './steps.js'
+import { LISTING, type Plan, planOf, USAGE, UsageError } from './plan.js'
+import { STAGES, STEPS, type Step } from './steps.js'
 
 /** `--record` stores only the durations of test files that take at least this long. */
 const LONG_FILE_SECONDS = 15
 const EXIT_USAGE = 64
 
+const LEFT_OUT = `This was the short run. It left out:
+  the isolated unit tests, and on real servers the other conformance cases, the features and the CLI
+    to run them, before a pull request: .ci/run default
+  the other clients, ORMs, topologies, fault tests, simulations, examples, packages and the types of tests
+    to run all of the above: npm test -- --full`
+
 const args = process.argv.slice(2)
 if (args.includes('--list') || args.includes('--help')) {
-  console.log(formatListing())
+  console.log(LISTING)
   process.exit(0)
 }
 const plan = readPlan()
@@ -27,7 +33,7 @@ const total: Summary = { passed: 0, failed: [], errors: [], unmet: [], seconds: 
 const failedOrSkippedSteps = new Set<string>()
 const stepSeconds = new Map<string, number>()
 for (const stage of STAGES) {
-  const lanes = stage.map((lane) => lane.filter(({ name }) => plan.has(name))).filter((lane) => lane.length > 0)
+  const lanes = stage.map((lane) => lane.filter((name) => plan.has(name))).filter((lane) => lane.length > 0)
   const outputs = await Promise.all(lanes.map((lane, index) => runLane(lane, index === 0)))
   // The first lane has already printed its output while it ran.
   for (const output of outputs.slice(1)) process.stdout.write(output)
@@ -45,21 +51,20 @@ function readPlan(): Plan {
     return planOf(args)
   } catch (error) {
     if (!(error instanceof UsageError)) throw error
-    console.error(
-      `${error.message}\n\n${USAGE}\nnpm test -- --list        the steps, engines, features and parts of the soak`,
-    )
+    console.error(`${error.message}\n\n${USAGE}`)
     process.exit(EXIT_USAGE)
   }
 }
 
 /** Runs the steps in order, and returns their combined output. */
-async function runLane(steps: readonly Step[], isShown: boolean): Promise<string> {
+async function runLane(names: readonly string[], isShown: boolean): Promise<string> {
+  const steps = names.flatMap((name) => STEPS.filter((step) => step.name === name))
   let output = ''
   for (const step of steps) if (canRun(step)) output += (await runStep(step, isShown)).output
   return output
 }
 
-function canRun({ name, needs = [] }: Step): boolean {
+function canRun({ name, needs }: Step): boolean {
   const failed = needs.find((need) => failedOrSkippedSteps.has(need))
   if (failed === undefined) return true
   console.log(`\n== ${name} cannot run without ${failed}`)

@@ -1,31 +1,30 @@
 // Turns the words after `npm test --` into the steps to run, and the test files of each step.
-import { isMysqlSuite, projectOf, testFiles } from '../../test/runner/projects.js'
-import { SUBJECTS, selectTestFiles } from '../../test/runner/selection.js'
-import { type Size, SOAK_PARTS, soakPartOf } from '../../test/runner/sizes.js'
-import { QUICK, STEPS } from './steps.js'
-import { VERSIONS } from './versions.js'
+import { relative, resolve } from 'node:path'
+import { isMysqlSuite, ROOT, SOAK_PARTS, stepOf, tagsOf, testFiles } from '../../test/runner/projects.js'
+import { DEFAULT, QUICK, REST, STEPS } from './steps.js'
+import { VERSION_STEPS } from './versions.js'
+
+/** Unlike the other parts of the soak, `versions` consists of steps. Each of them can also run alone. */
+const PARTS = { ...SOAK_PARTS, versions: `the steps ${VERSION_STEPS.join(', ')}` }
 
 export const USAGE = `npm test                  build, linter, source types, most unit tests, and all stores and the SQL fences on real servers
 npm test -- --full        everything but the soak
 npm test -- --rest        what --full adds to npm test
-npm test -- --soak NAME   one part of the soak
-npm test -- WORD...       steps, engines (postgres), features (schedule), paths (test/client) or whole words of paths
+npm test -- --soak NAME   one part of the soak: ${Object.keys(PARTS).join(', ')}
+npm test -- WORD...       steps, or the test files whose path contains a word (postgres, test/cache)
 npm test -- quick         the steps that need no server
 npm test -- --built       keeps the existing build
-npm test -- --record      also writes the times by which test files are ordered`
+npm test -- --record      also writes the times by which test files are ordered
+npm test -- --list        describes the steps and the parts of the soak`
 
-/** Printed after the default run. */
-export const LEFT_OUT = `This was the short run. It left out:
-  the isolated unit tests, and on real servers the other conformance cases, the features and the CLI
-    to run them, before a pull request: .ci/run default
-  the other clients, ORMs, topologies, fault tests, simulations, examples, packages and the types of tests
-    to run all of the above: npm test -- --full`
+export const LISTING: string = [
+  `${USAGE}\n\nSteps:`,
+  ...STEPS.map(({ name, about }) => `  ${name.padEnd(15)} ${about}`),
+  '\nParts of the soak:',
+  ...Object.entries(PARTS).map(([name, about]) => `  ${name.padEnd(15)} ${about}`),
+].join('\n')
 
 const FLAGS = ['--full', '--rest', '--soak', '--built', '--record']
-
-/** Unlike the other parts of the soak, `versions` consists of steps. Each of them can also run alone. */
-const VERSION_STEPS = VERSIONS.map(({ name }) => name)
-const PARTS = { ...SOAK_PARTS, versions: { about: `the steps ${VERSION_STEPS.join(', ')}` } }
 
 export class UsageError extends Error {}
 
@@ -36,17 +35,16 @@ export function planOf(args: readonly string[]): Plan {
   const isSoak = args.includes('--soak')
   const [group, members] = isSoak ? ['versions', VERSION_STEPS] : ['quick', QUICK]
   const words = args.filter((word) => !FLAGS.includes(word)).flatMap((word) => (word === group ? members : [word]))
-  if (isSoak && words.length === 0) throw new UsageError(`--soak needs the name of a part: ${partNames()}`)
-  const namedSteps = words.filter((word) => (isSoak ? VERSION_STEPS : STEPS.map(({ name }) => name)).includes(word))
-  const files = words.filter((word) => !namedSteps.includes(word)).flatMap(isSoak ? filesOfPart : filesOfWord)
+  if (isSoak && words.length === 0) throw new UsageError('--soak needs the name of a part')
+  if (words.length === 0) words.push(...selectedSteps(args))
+  const isStep = (word: string) => (isSoak ? VERSION_STEPS : STEPS.map(({ name }) => name)).includes(word)
 
   const plan: Plan = new Map()
-  for (const { name, size, projects = [] } of STEPS) {
-    const stepFiles = [...new Set(files.filter((file) => projects.some((project) => runsIn(project, file))))]
-    const isInSize = words.length === 0 && size !== undefined && selectedSizes(args).includes(size)
-    if (isInSize || namedSteps.includes(name)) plan.set(name, [])
-    else if (stepFiles.length > 0) plan.set(name, stepFiles)
+  for (const file of words.filter((word) => !isStep(word)).flatMap(isSoak ? filesOfPart : filesOfWord)) {
+    const steps = new Set([stepOf(file), ...(isMysqlSuite(file) ? ['integration'] : [])])
+    for (const name of steps) plan.set(name, [...(plan.get(name) ?? []), file])
   }
+  for (const name of words.filter(isStep)) plan.set(name, [])
 
   // The loop also visits the steps that it adds, so indirect dependencies are included.
   for (const name of plan.keys()) {
@@ -56,44 +54,20 @@ export function planOf(args: readonly string[]): Plan {
   return plan
 }
 
-function selectedSizes(args: readonly string[]): Size[] {
-  if (args.includes('--full')) return ['default', 'full']
-  return args.includes('--rest') ? ['full'] : ['default']
+function selectedSteps(args: readonly string[]): readonly string[] {
+  if (args.includes('--full')) return [...DEFAULT, ...REST]
+  return args.includes('--rest') ? REST : DEFAULT
 }
-
-const runsIn = (project: string, file: string): boolean =>
-  project === 'stores-mysql' ? isMysqlSuite(file) : project === projectOf(file)
-
-const partNames = (): string => Object.keys(PARTS).join(', ')
 
 function filesOfPart(name: string): string[] {
-  if (!Object.hasOwn(SOAK_PARTS, name))
-    throw new UsageError(`the soak has no part "${name}": use one of ${partNames()}`)
-  return testFiles().filter((file) => soakPartOf(file) === name)
+  if (!Object.hasOwn(SOAK_PARTS, name)) throw new UsageError(`the soak has no part "${name}"`)
+  return testFiles().filter((file) => tagsOf(file).includes(`soak/${name}`))
 }
 
+/** Matches any part of a path, as Vitest's own filters do. */
 function filesOfWord(word: string): string[] {
-  const files = word.startsWith('-') ? [] : selectTestFiles(word)
-  if (files.length === 0)
-    throw new UsageError(`"${word}" is no option, step, engine or feature, and no whole word of a test's path`)
+  const part = relative(ROOT, resolve(ROOT, word))
+  const files = word.startsWith('-') ? [] : testFiles().filter((file) => file.includes(part))
+  if (files.length === 0) throw new UsageError(`"${word}" is no option or step, and no part of a test's path`)
   return files
-}
-
-/** The text of `npm test -- --list`. */
-export function formatListing(): string {
-  const steps = STEPS.map(({ name, size = 'if needed', about }) => `  ${name.padEnd(15)} ${size.padEnd(10)} ${about}`)
-  const parts = Object.entries(PARTS).map(([name, { about }]) => `  ${name.padEnd(15)} ${about}`)
-  const subjects = `  ${Object.keys(SUBJECTS).join(', ')}`
-  return [
-    USAGE,
-    '',
-    'Steps:',
-    ...steps,
-    '',
-    'Engines and features:',
-    subjects,
-    '',
-    'Parts of the soak:',
-    ...parts,
-  ].join('\n')
 }

@@ -6,8 +6,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { planOf } from '../../scripts/test/plan.js'
-import { STAGES, STEPS } from '../../scripts/test/steps.js'
-import { projectOf, ROOT, testFiles } from './projects.js'
+import { DEFAULT, REST, STAGES, STEPS } from '../../scripts/test/steps.js'
+import { ROOT, stepOf, testFiles } from './projects.js'
 
 const workflow = readFileSync(join(ROOT, '.github/workflows/ci.yml'), 'utf8')
 const workflowJobs = [...workflow.matchAll(/\{ part: (\w+)(?:, shard: (\S+))? \}/g)]
@@ -46,7 +46,7 @@ it.each<[string, string[][]]>([
 ])('%s each step of the full run once, with all its files', (_, jobs) => {
   const plans = jobs.flatMap((parts) => runCi(parts).plans)
 
-  for (const { name } of STEPS.filter(({ size }) => size === 'default' || size === 'full')) {
+  for (const name of [...DEFAULT, ...REST]) {
     const plansWithAllFiles = plans.filter((plan) => plan.get(name)?.length === 0)
     expect(plansWithAllFiles.length, name).toBe(1)
   }
@@ -60,10 +60,9 @@ it('the workflow has one job for each shard of the integration tests', () => {
 
 it('every test file belongs to a step that .ci/run runs with all its files', () => {
   const { plans } = runCi([])
-  const steps = STEPS.filter(({ name }) => plans.some((plan) => plan.get(name)?.length === 0))
-  const projectsInCi = steps.flatMap(({ projects = [] }) => projects)
+  const isRunInFull = (step: string) => plans.some((plan) => plan.get(step)?.length === 0)
 
-  expect(testFiles().filter((file) => !projectsInCi.includes(projectOf(file)))).toEqual([])
+  expect(testFiles().filter((file) => !isRunInFull(stepOf(file)))).toEqual([])
 })
 
 it.each([{ parts: [] }, { parts: ['default'] }])(
@@ -111,8 +110,9 @@ it('each step starts after the steps that it needs have finished, as a clean che
   // Stages run one after the other. The lanes of a stage run concurrently, and the steps of a lane run in order.
   for (const [stageIndex, stage] of STAGES.entries()) {
     for (const lane of stage) {
-      for (const [index, { name, needs = [] }] of lane.entries()) {
-        const finishedSteps = [...STAGES.slice(0, stageIndex).flat(2), ...lane.slice(0, index)].map((step) => step.name)
+      for (const [index, name] of lane.entries()) {
+        const needs = STEPS.find((step) => step.name === name)?.needs ?? []
+        const finishedSteps = [...STAGES.slice(0, stageIndex).flat(2), ...lane.slice(0, index)]
         expect(finishedSteps, name).toEqual(expect.arrayContaining([...needs]))
       }
     }

@@ -18,7 +18,7 @@ it('all isolated files start before the files that share a worker, whatever thei
 })
 
 it('two shards together run each file once per project, in whichever order their machines find the files', async () => {
-  const files = ['stores', 'stores-mysql'].flatMap((name) =>
+  const files = ['servers', 'mysql'].flatMap((name) =>
     testFiles().map((file) => ({ moduleId: `${ROOT}${file}`, project: { name, config: { isolate: true } } })),
   ) as TestSpecification[]
   const selectShard = (index: number, foundFiles: TestSpecification[]) =>

@@ -1,46 +1,71 @@
-// Each test file is assigned to a Vitest project, based on its path and on the code that it loads.
+// A test file in the wrong project can pass on your machine, and then fail on a clean one or disturb other files. These
+// tests look for such files, and name the tag that each of them needs.
+import { existsSync, readFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { expect, it } from 'vitest'
-import { isSimulation, loads, projectOf, stripComments } from './projects.js'
+import { ESSENTIALS, projectOf, ROOT, SQL_FENCES, stepOf, tagsOf, testFiles } from './projects.js'
 
-it.each([
-  ['test/core/fifo.test.ts', 'unit'],
-  ['test/cli/run/signals.test.ts', 'processes'],
-  ['test/cache/adapters/typeorm-sqlite.test.ts', 'processes'],
-  ['test/core/warnings.test.ts', 'unit-isolated'],
-  ['test/cache/async-slot.test.ts', 'unit-isolated'],
-  ['test/stores/kubernetes/driver/auth-failures.test.ts', 'unit'],
-  ['test/tasks/schedule/cron.test.ts', 'unit-isolated'],
-  ['test/tasks/schedule/cron-search.test.ts', 'unit-isolated'],
-  ['test/stores/redis/leases/conformance.test.ts', 'essentials'],
-  ['test/everyday/rolling-deploy.test.ts', 'essentials-alone'],
-  ['test/stores/redis/leases/store.test.ts', 'stores'],
-  ['test/protocol/model/model.test.ts', 'simulations'],
-  ['test/tasks/simulation.test.ts', 'simulations'],
-  ['spec/cache/model.test.ts', 'spec'],
-])('%s belongs to the project %s', (file, project) => {
-  expect(projectOf(file)).toBe(project)
+/** Code that starts servers, other processes or threads, or loads a package of test/clients. */
+const STARTS_PROCESS = /from 'node:(child_process|worker_threads)'|clients\/((latest\/)?node_modules|orms\/)/
+
+/** Code that changes or measures its whole process, such as the printed warnings, the loaded modules or the heap. */
+const GLOBAL_STATE =
+  /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math|AsyncLocalStorage)|process\.(on|once|getActive|cpuUsage|memoryUsage)|globalThis|\botel\b|diagnostics_channel|hono\/node-server|from 'node:v8'/
+
+/** This helper captures only the warnings that one test provokes, so it needs no process of its own. */
+const SAFE_TO_SHARE = 'test/core/expected-warnings.ts'
+
+/** An import or export of a relative path. Type-only imports are excluded, because they load nothing. */
+const RELATIVE_IMPORT = /(?:^(?:import|export) (?!type )(?:[^'=()]*? from )?|\bimport\()'(\.[^']+)'/gm
+
+const codeByPath = new Map<string, string>()
+
+function readCode(path: string): string {
+  const code = codeByPath.get(path) ?? readFileSync(join(ROOT, path), 'utf8').replaceAll(/^ *(\/\/|\/?\*).*/gm, '')
+  codeByPath.set(path, code)
+  return code
+}
+
+/** Whether the code of a test file, or of a helper that it loads, matches. */
+function loads(file: string, code: RegExp): boolean {
+  const reached = new Set([file])
+  for (const path of reached) {
+    for (const [, target = ''] of readCode(path).matchAll(RELATIVE_IMPORT)) {
+      const module = join(dirname(path), target).replace(/\.js$/, '.ts')
+      if (!/^(src|dist|build)\/|node_modules/.test(module) && existsSync(join(ROOT, module))) reached.add(module)
+    }
+  }
+  return [...reached].some((path) => path !== SAFE_TO_SHARE && code.test(readCode(path)))
+}
+
+// The tests of the repository's rules and of the runner quote the patterns above, and start only git or a shell.
+const files = testFiles().filter((file) => !/^test\/(tidy\.|runner\/)/.test(file))
+
+const adviseTag = (tag: string) => (file: string) => `${file} needs a first line with the comment: @module-tag ${tag}`
+
+it('no unit test starts a process, or loads a package of test/clients', () => {
+  const unitTests = files.filter((file) => ['unit', 'unit-isolated'].includes(stepOf(file)))
+
+  expect(unitTests.filter((file) => loads(file, STARTS_PROCESS)).map(adviseTag('servers'))).toEqual([])
 })
 
-it.each(['prisma-model', 'model', 'mutations', 'simulation-clock'])(
-  'a file named %s is not classified as a simulation',
-  (name) => {
-    expect(isSimulation(`test/cache/${name}.test.ts`)).toBe(false)
-  },
-)
+it('no test that shares its process changes or measures that process', () => {
+  const sharing = files.filter((file) => projectOf(file) === 'unit')
 
-it('a word in a comment does not affect how a file is classified', () => {
-  // This comment is the file's only mention of a hotel. The brackets keep the pattern from matching itself.
-  const wordInComment = /h[o]tel/
-
-  expect(loads('test/runner/projects.test.ts', wordInComment, /projects\.ts$/)).toBe(false)
+  expect(sharing.filter((file) => loads(file, GLOBAL_STATE)).map(adviseTag('isolated'))).toEqual([])
 })
 
-it.each([
-  ['a line comment', 'run() // the process', 'run() '],
-  ['a comment with an apostrophe', "// the store's clock\nrun('a')", "\nrun('a')"],
-  ['a doc comment', '/**\n * the process\n */\nrun()', '\nrun()'],
-  ['a URL', 'connect(`redis://localhost`, run)', 'connect(`redis://localhost`, run)'],
-  ['slashes in a string', "log('a // b', ' /* ', run) /* c */", "log('a // b', ' /* ', run) "],
-])('stripping comments keeps exactly the code around %s', (_, source, code) => {
-  expect(stripComments(source)).toBe(code)
+it('every file with cases for the soak belongs to a part of the soak', () => {
+  const hasSoakCases = (file: string) =>
+    tagsOf(file).includes('soak-only') || loads(file, /env\.HOLDFAST_SOAK|'soak-only'/)
+  const inNoPart = files.filter((file) => !tagsOf(file).some((tag) => tag.startsWith('soak/')))
+
+  expect(inNoPart.filter(hasSoakCases).map(adviseTag('soak/PART (see npm test -- --list)'))).toEqual([])
+})
+
+it('the files listed in ESSENTIALS and SQL_FENCES exist, and load no package of test/clients', () => {
+  const listed = [...ESSENTIALS, ...SQL_FENCES]
+
+  expect(listed.filter((file) => !files.includes(file))).toEqual([])
+  expect(listed.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])
 })

@@ -3,13 +3,12 @@
 import { expect, it } from 'vitest'
 import { Job } from '../../scripts/test/job.js'
 import { planOf } from '../../scripts/test/plan.js'
-import { testVersion, VERSIONS } from '../../scripts/test/versions.js'
+import { testVersion, VERSION_STEPS } from '../../scripts/test/versions.js'
 
-const allVersions = VERSIONS.map(({ name }) => name)
-const plannedVersions = (...args: string[]) => allVersions.filter((name) => planOf(args).has(name))
+const plannedVersions = (...args: string[]) => VERSION_STEPS.filter((name) => planOf(args).has(name))
 
 it('--soak versions runs every server version, and --full runs none', () => {
-  expect(plannedVersions('--soak', 'versions')).toEqual(allVersions)
+  expect(plannedVersions('--soak', 'versions')).toEqual(VERSION_STEPS)
   expect(plannedVersions('--full')).toEqual([])
 })
 

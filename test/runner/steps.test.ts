@@ -1,13 +1,11 @@
-// Every test file must run in `npm test`, in the full run or in the soak. These tests also pin down what `npm test`,
-// the smallest of the three, covers.
+// `npm test` and its arguments select steps and test files. These tests also pin down what plain `npm test` covers.
 import { execFileSync } from 'node:child_process'
 import { readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { planOf } from '../../scripts/test/plan.js'
-import { STEPS } from '../../scripts/test/steps.js'
+import { DEFAULT, QUICK_CASES, REST, STAGES, STEPS } from '../../scripts/test/steps.js'
 import { conformance } from '../../src/testing/index.js'
-import { CONFORMANCE, ESSENTIALS, loads, ROOT, SQL_FENCES, testFiles } from './projects.js'
-import { QUICK_CASES, readsSoak, SIZES, sizeOf, soakPartOf } from './sizes.js'
+import { CONFORMANCE, ROOT, stepOf, testFiles } from './projects.js'
 
 const files = testFiles()
 
@@ -17,16 +15,11 @@ it('the runner knows every test file of the repository, except those that the ex
   expect(tracked.filter((file) => !files.includes(file) && !/^(examples|test\/clients)\//.test(file))).toEqual([])
 })
 
-it.each(Object.entries(SIZES))('exactly one step runs the project %s, as part of the %s run', (project, size) => {
-  const steps = STEPS.filter(({ projects }) => projects?.includes(project))
+it('every step is in exactly one stage, and every step of the full run exists', () => {
+  const names = STEPS.map(({ name }) => name)
 
-  expect(steps.map((step) => step.size)).toEqual([size])
-})
-
-it('every file that reads HOLDFAST_SOAK belongs to a part of the soak', () => {
-  const soakFiles = files.filter(readsSoak)
-
-  expect(soakFiles.filter((file) => soakPartOf(file) === undefined)).toEqual([])
+  expect(STAGES.flat(2).sort()).toEqual(names.sort())
+  expect(names).toEqual(expect.arrayContaining([...DEFAULT, ...REST]))
 })
 
 it("npm test builds, lints, checks the source's types, and runs the unit tests, the stores and the SQL fences", () => {
@@ -45,17 +38,35 @@ it('the conformance cases of npm test check exclusion, tokens and expiry even on
 it('npm test runs conformance cases on every store', () => {
   for (const store of readdirSync(`${ROOT}/src/stores`).filter((name) => name !== 'shared')) {
     const file = `test/stores/${store}/leases/conformance.test.ts`
-    expect(CONFORMANCE.includes(file) || sizeOf(file) === 'default', store).toBe(true)
+    expect(CONFORMANCE.includes(file) || stepOf(file) === 'unit', store).toBe(true)
   }
 })
 
 it('npm test checks that the patches of the mutants apply', () => {
-  expect(sizeOf('test/patches.test.ts')).toBe('default')
+  expect(stepOf('test/patches.test.ts')).toBe('unit')
 })
 
-it('the files listed in ESSENTIALS and SQL_FENCES exist, and load no package of test/clients', () => {
-  const listed = [...ESSENTIALS, ...SQL_FENCES]
+it.each(['fifo', './test/core/fifo', 'test/core/fifo.test.ts'])(
+  'the word %s selects the files with that path',
+  (word) => {
+    expect(Object.fromEntries(planOf([word]))).toEqual({ build: [], unit: ['test/core/fifo.test.ts'] })
+  },
+)
 
-  expect(listed.filter((file) => !files.includes(file))).toEqual([])
-  expect(listed.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])
+it('a MySQL suite of npm test is also selected for the integration step, which runs it on MySQL', () => {
+  const file = 'test/stores/mysql/fence/fence.test.ts'
+
+  expect(Object.fromEntries(planOf([file]))).toMatchObject({ 'sql-fences': [file], integration: [file] })
+})
+
+it('a part of the soak selects the files with its tag', () => {
+  expect(planOf(['--soak', 'spec']).get('spec')).toEqual(['spec/cache/model.test.ts'])
+})
+
+it.each([
+  [['no-such-test'], /is no option or step/],
+  [['--soak'], /needs the name of a part/],
+  [['--soak', 'unit'], /has no part "unit"/],
+])('the arguments %j are rejected', (args, message) => {
+  expect(() => planOf(args)).toThrow(message)
 })
