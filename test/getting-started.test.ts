@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs the examples of docs/getting-started.md unchanged, with the setup module (`leases.mjs`) of each database. The
 // programs in the strings below use those modules, and the payment example to which the page leads.
 import type { ChildProcess } from 'node:child_process'

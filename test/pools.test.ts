@@ -1,3 +1,4 @@
+// @module-tag servers
 // Checks the options of every Postgres pool that users may copy: from the READMEs, the docs, the example applications,
 // the doc comments and an error message.
 import { execFileSync } from 'node:child_process'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs the graceful shutdown of docs/guides/production.md and the application's pool of docs/stores/postgres.md
 // unchanged, on Postgres. The programs in the strings below extend those examples, and exchange messages with the test
 // so that it controls each step.

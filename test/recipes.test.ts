@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs the programs of docs/guides/recipes.md and examples/oauth unchanged on Postgres, and checks what their pages
 // say about them.
 import { once } from 'node:events'

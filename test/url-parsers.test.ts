@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // The CLI parses store URLs itself, while the application passes the same URL to its driver. If the two disagreed about
 // the server or the database, they would not share their locks. These tests compare them, and open no connection.
 import fc from 'fast-check'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Benchmarks that take one sample of each subject per round. To keep the comparison fair, the harness alternates the
 // order of the subjects, runs them one at a time, and discards a warm-up round.
 import { describe, expect, it } from 'vitest'

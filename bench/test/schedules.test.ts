@@ -1,3 +1,4 @@
+// @module-tag unit
 // The schedules benchmark must not report a time for a scheduler that misbehaved. It therefore checks that each entry
 // ran exactly once, and that the runs kept to the concurrency limit.
 import { expect, it } from 'vitest'

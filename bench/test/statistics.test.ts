@@ -1,3 +1,4 @@
+// @module-tag unit
 // The statistics behind the published benchmark figures: medians with their ranges, percentiles and fairness.
 import { describe, expect, it } from 'vitest'
 import { fairness, percentile, spread, spreadOfRounds } from '../harness/statistics.js'

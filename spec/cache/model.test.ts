@@ -1,3 +1,4 @@
+// @module-tag soak/spec
 // Checks the cache's design rules exhaustively, in small models that do not run the library's code. Add a scenario
 // before you change a rule. There are three kinds of scenario:
 //

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The cache's async-local state also works where AsyncLocalStorage is incomplete.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect, it, onTestFinished, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // Two real processes read and write while Redis loses recent invalidations in a restart or a failover. The history of
 // their calls is then checked for stale reads. A read is stale if it returns a lower version than a write that had
 // ended before the read began. As a control, a naive cache-aside runs in the same processes, and must have stale reads.

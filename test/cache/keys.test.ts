@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Cache keys: any plain data can be a key, and different keys get different names in the store. Also covers the type
 // inference for keys and values, and keys with symbol properties, which a name cannot represent.
 import { inspect } from 'node:util'

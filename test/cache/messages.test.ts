@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The cache's warnings and errors. A key can be a secret such as a session token, so messages show only its start.
 // Also covers the error and the Node.js warning that an AbortSignal could cause.
 import { getEventListeners } from 'node:events'

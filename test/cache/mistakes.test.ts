@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Some mistakes in an application leave the cache working, but stale or slow. Each must cause a warning, and correct
 // code that looks similar must cause none.
 import { Readable } from 'node:stream'

@@ -1,3 +1,5 @@
+// @module-tag servers
+// @module-tag soak/faults
 // The cache's consistency across real processes that share Redis and Postgres. A process is killed in the middle of a
 // write, or frozen while its entry is invalidated.
 import { Redis } from 'ioredis'

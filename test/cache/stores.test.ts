@@ -1,3 +1,5 @@
+// @module-tag servers
+// @module-tag soak/topologies
 // Two caches that share a store, as two processes do. The tests run on the memory store, and on real Redis with every
 // client and topology.
 import { randomUUID } from 'node:crypto'

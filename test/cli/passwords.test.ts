@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Passwords never leak. Real servers reject a recognizable password, which must then not appear in the output of any
 // command, nor in an error, an event or a warning of any store.
 import { writeFileSync } from 'node:fs'

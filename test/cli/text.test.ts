@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Unit tests of the CLI's parsing and formatting: durations, escaped names, tables, the margin and grace period of
 // `run`, and store URLs.
 import { homedir, userInfo } from 'node:os'

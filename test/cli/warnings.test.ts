@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The CLI prints the library's warnings in words that suit a shell job.
 import { expect, it, vi } from 'vitest'
 import { logHoldfastWarning } from '../../src/cli/warnings.js'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Events go to `onEvent` and to diagnostics channels. A failing listener does not affect leases (G9).
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, it } from 'vitest'

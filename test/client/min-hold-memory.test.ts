@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A program can finish millions of calls within one `minHoldMs`, so a finished call must retain little memory.
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'

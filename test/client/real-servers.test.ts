@@ -1,3 +1,5 @@
+// @module-tag servers
+// @module-tag soak/faults
 // Multi-key locks, semaphores (`limit`) and `revoke` on real servers, including holders that are killed.
 // With HOLDFAST_SOAK=1, the transfers use more processes and more rounds.
 import { join } from 'node:path'

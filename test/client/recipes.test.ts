@@ -1,3 +1,4 @@
+// @module-tag servers
 // Tests code that users copy: the signal handlers in the docs and examples, and the migration guide's run coordinator
 // for node-cron, which runs here exactly as it is printed.
 import { execFileSync, spawn } from 'node:child_process'

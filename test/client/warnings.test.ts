@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A client prints a warning for a lost lease and for a failing store, and for nothing else.
 import { expect, it } from 'vitest'
 import { captureWarnings } from '../core/capture-warnings.js'

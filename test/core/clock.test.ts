@@ -1,3 +1,4 @@
+// @module-tag isolated
 // `setTimeout` fires almost immediately if its delay exceeds 2^31 - 1 ms (about 25 days), so the system clock splits
 // longer delays into chunks.
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The system clock follows the fake timers of a test runner, as docs/guides/testing.md says.
 import { afterEach, expect, it, vi } from 'vitest'
 import { once } from '../../src/idempotency/index.js'

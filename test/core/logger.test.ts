@@ -1,3 +1,4 @@
+// @module-tag isolated
 // What an application's logger receives after `setLogger`, and that text from users cannot forge an entry in it.
 import { EventEmitter } from 'node:events'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // `jest --detectOpenHandles` lists each async resource that outlives the tests, unless its `hasRef()` returns false.
 import { createHook } from 'node:async_hooks'
 import { expect, it, onTestFinished, vi } from 'vitest'

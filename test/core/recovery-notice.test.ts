@@ -1,3 +1,4 @@
+// @module-tag isolated
 // When a lease client prints that its store works again, in virtual time.
 import { beforeEach, expect, it, vi } from 'vitest'
 import { type ClientOptions, createLeases, type LeaseStore, type Leases, StoreError } from '../../src/index.js'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // Warnings and logs suggest `holdfast` commands that contain the name of a schedule. Operators paste them into a shell,
 // so a command must pass on the name exactly, or must not be printed.
 import { expect, it } from 'vitest'

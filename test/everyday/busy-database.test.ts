@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // The application's database is busy: a long transaction stays open, and one process has exhausted its pool.
 import { defineEventTests } from './deployment.js'
 import { nowMs } from './feature.js'

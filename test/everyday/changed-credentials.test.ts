@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // One process authenticates as a database user that no longer exists, while another has valid credentials.
 import { expect } from 'vitest'
 import { defineEventTests } from './deployment.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // A new release of the application changes options such as TTLs, limits and schedules. It runs alongside the old
 // release and replaces it, and then the deploy is rolled back.
 import { defineEventTests } from './deployment.js'

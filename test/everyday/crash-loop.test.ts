@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // One process is repeatedly killed and restarted, while another stays healthy.
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // The store's address moves to a new primary, as a provider's primary endpoint does. Open connections stay on the old
 // primary, which is now read-only. The new primary has every confirmed write, so all guarantees hold throughout.
 import { writeFileSync } from 'node:fs'

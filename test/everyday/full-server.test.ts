@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // Redis is out of memory for longer than a TTL, as if other data had filled it. It rejects new work, but work that has
 // already started keeps its leases.
 import { expect } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // All open connections to the store's server become half-open: they drop every packet, but are never closed. New
 // connections work.
 import { defineEventTests } from './deployment.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // In one process, the application's callbacks never settle, and ignore their abort signals.
 import { waitUntil } from '../servers/waiting.js'
 import { defineEventTests } from './deployment.js'

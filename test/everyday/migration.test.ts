@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // While the application runs, a migration tool first truncates and then drops Holdfast's tables, because it does not
 // know them. On Redis, the database is flushed both times.
 import type { MongodbServer } from '../servers/mongodb.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // On Postgres and Redis, a replica is promoted while the old primary is still running, so for a while the processes
 // write to different servers. MongoDB's primary steps down first, so there all guarantees hold throughout.
 import { electPrimary, type MongodbServer, waitForPrimary } from '../servers/mongodb.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // A backup of the store's database is restored while the application runs.
 import { expect } from 'vitest'
 import { requires } from '../servers/programs.js'

@@ -1,3 +1,5 @@
+// @module-tag alone
+// @module-tag soak/everyday
 // The processes are replaced one at a time, and each gets SIGTERM in the middle of its work.
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // The store's server is killed, and restarts with the data that its default settings persist. For Redis, that is an
 // old snapshot.
 import { type RedisServer, redisCli } from '../servers/redis.js'

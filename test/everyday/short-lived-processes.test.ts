@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // A short-lived process calls each feature once and exits, as it would under cron or on a serverless platform.
 import { expect } from 'vitest'
 import { realSleep } from '../servers/waiting.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // Every response from the store's server is delayed by more than the call timeout.
 import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // Holdfast's stored data must not grow without bound. A shop uses every feature, with a new UUID for each order, and
 // replaces its process after each 12-hour shift. To simulate the passing of time, the test moves stored timestamps
 // back. Tables must level off while the shop is busy, and a year later no order may have left anything behind.

@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // When the application has ten times as many keys, its traffic to the servers must grow only with its work.
 import { expect } from 'vitest'
 import { type Deployment, defineEventTests } from './deployment.js'

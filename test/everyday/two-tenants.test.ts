@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // Two applications share the same servers, and use the same names for their locks, tasks and caches. Only their
 // prefixes keep them apart.
 import { defineEventTests } from './deployment.js'

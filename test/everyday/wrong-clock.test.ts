@@ -1,3 +1,4 @@
+// @module-tag soak/everyday
 // Three machines take over the work in turn. Their clocks are 2 hours ahead, 30 minutes behind and 100 ms ahead.
 import { defineEventTests } from './deployment.js'
 import { USUAL_STORES } from './stores.js'

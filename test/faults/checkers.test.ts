@@ -1,3 +1,4 @@
+// @module-tag unit
 // The fault tests rely on the functions of checkers.ts. Each must report violations, and accept a correct history.
 import { describe, expect, it } from 'vitest'
 import { findOverlappingHolders, findStaleWrites, findTokenRegressions } from './checkers.js'

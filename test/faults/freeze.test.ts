@@ -1,3 +1,4 @@
+// @module-tag soak/faults
 // Processes share one key of a SQLite file, and one of them is frozen with SIGSTOP. Tokens must rise and holders must
 // not overlap (G2, G5). A lease cannot prevent a stale write after the holder's last check, but the fence rejects it
 // (G7). To show this, each write goes to two registers: `plain` without a fence, and `fenced` with one.

@@ -1,3 +1,4 @@
+// @module-tag soak/faults
 // Kills a process that uses the SQLite store with SIGKILL, at every statement of every operation and at arbitrary
 // moments. Afterwards the file must be intact, leases must expire after their TTL, and tokens must rise.
 

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Covers `LockWaitMonitor` with a fake lock and a virtual clock: when it reports a wait at a fence, and when it ends
 // the blocking transaction. It waits in slices of limited length, and inspects the blockers after each slice.
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The Express middleware patches `res`, to buffer a response until it is recorded. To the handler, the patched methods
 // must behave like Node's own.
 import { once } from 'node:events'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A client disconnects at each step of a first request or a retry. The handler must run exactly once, and no socket may
 // stay open. To force the order, a test pauses the request at one step, such as a call to the store, disconnects the
 // client, and resumes the request only when the server has seen the disconnect.

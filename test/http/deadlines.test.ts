@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The middleware hides a client's disconnect from `request.signal`, but an application's deadline must get through.
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The client disconnects while the handler is running, and the handler would stop early if it noticed. A retry must get
 // the whole response or an error, and never a success for work that was cut short or undone.
 import { createServer, request, type Server } from 'node:http'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A handler charges a card, and then fails with an error that its framework turns into a 4xx. No error frees the key.
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Runs Fastify programs with and without the idempotency hooks, and sends each a request and its retry. The hooks must
 // not change whether a handler runs, whether it finishes, or the response that the client gets. fastify-programs.ts
 // defines the parts of a program. Set `HOLDFAST_SEED=2` to generate other programs.

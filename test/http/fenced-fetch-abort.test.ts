@@ -1,3 +1,4 @@
+// @module-tag isolated
 // An abort must end a stalled request of `fencedFetch`, even after a garbage collection. A Request forwards an abort
 // only until it is collected, so `fencedFetch` has to keep its Requests alive for as long as the response's body.
 import { createServer } from 'node:http'

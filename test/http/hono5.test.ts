@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs two test files on Hono 5, by replacing their `hono` imports. Hono 5 needs Node 22, so the other files use Hono 4.
 import { vi } from 'vitest'
 import './hono-headers.test.js'

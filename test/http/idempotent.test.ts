@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The handling of the `Idempotency-Key` header that all frameworks share: replays, the comparison of requests, and the
 // middleware's own error responses. The tests use the application in servers.ts, over real sockets.
 import { once } from 'node:events'

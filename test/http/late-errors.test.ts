@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Errors that occur in the middleware after a response has been sent, or while it is being sent. They must be reported
 // without cutting off a response that can still finish. Vitest fails the run if one becomes an unhandled rejection.
 import { once } from 'node:events'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The middleware tells a retry from a different request with the same key by its fingerprint. These tests cover which
 // parts of a request the fingerprint includes. It must depend on neither the transfer encoding nor Holdfast's version.
 import { once } from 'node:events'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The middleware must not change the response to a first request, and a replay must equal that response. Each style in
 // responders.ts runs with and without the middleware, for each body size and each position of compression. The
 // comparison allows these documented differences:

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // If no parser has read a request's body, the middleware reads it for the fingerprint. The handler must still get that
 // body over HTTP/1, HTTP/2 and Fastify's `inject`, even if it is empty. A truncated body must not use up the
 // idempotency key, or the client's complete retry would be rejected as a different request.

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Some configuration mistakes silently disable the idempotency or fencing of a route. Each of them must be
 // rejected or print a warning, and a correct application must print none.
 import { createServer } from 'node:http'

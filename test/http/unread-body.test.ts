@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The middleware can reject a request while its body is still arriving. The client must get the whole rejection, and
 // the unread rest of the upload must not block its next request.
 import { once } from 'node:events'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A request's fingerprint covers its uploaded files, but not the multipart boundary, which is new in every retry. This
 // is checked with each common way to parse uploads.
 import { mkdtempSync, rmSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // `once` on real servers that are killed in each phase of a run, or whose clock jumps. Naive implementations serve as
 // negative controls: they pay twice under the same faults.
 import { Redis } from 'ioredis'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // `forget` reads a record, and then frees it. These tests change the record between the two steps. Postgres and Redis
 // implement the second step themselves, and all other stores share that of the memory store.
 import { Redis } from 'ioredis'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs the three examples of docs/guides/idempotency.md through a failure, and checks what the page promises.
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

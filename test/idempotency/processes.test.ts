@@ -1,3 +1,4 @@
+// @module-tag servers
 // `once` on SQLite, Redis, Postgres and MySQL, with real processes that race, are killed between the effect and its
 // record, or freeze beyond their TTL. Naive implementations serve as negative controls, and pay twice.
 import { readFileSync, writeFileSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A long-running server handles many repeated requests that wait for another run, so a finished wait must not leak.
 import { expect, it } from 'vitest'
 import { collectGarbage } from '../http/garbage.js'

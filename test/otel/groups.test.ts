@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Metrics count each key under a group, the label `holdfast.group`. Every group creates time series, so a group must
 // contain no id, and the number of groups is limited.
 import { afterEach, expect, it, vi } from 'vitest'

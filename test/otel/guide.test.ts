@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs the Prometheus program of docs/guides/operations.md with two major versions of the OpenTelemetry SDK, whose
 // exporters have different defaults, and scrapes it.
 import { once } from 'node:events'

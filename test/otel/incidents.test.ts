@@ -1,3 +1,4 @@
+// @module-tag servers
 // The web UI, `holdfast check` and the shipped alerts must agree about each incident. Simulated processes play the
 // incident in virtual time, and their metrics go through the Prometheus exporter to `promtool`.
 import { metrics } from '@opentelemetry/api'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The metrics and spans of `holdfast/otel`, read with the OpenTelemetry SDK. Metrics are global and are never reset,
 // so the tests keep their counts apart by using different groups (key prefixes or namespaces).
 import { readFileSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // A real Prometheus scrapes five processes that run programs/service.ts. It evaluates the shipped alerts, with their
 // time windows shortened to seconds, and the queries of the Grafana dashboard.
 import { readFileSync, writeFileSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // `promtool` evaluates the shipped alert rules on made-up series of one sample a minute. See `Series` in
 // promtool.ts for the notation of the samples.
 import { readFileSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The application's work must run inside the span of its lease. Holdfast's background work must stay out of the trace
 // of the request that happened to start it.
 import { AsyncLocalStorage } from 'node:async_hooks'

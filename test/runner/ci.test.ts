@@ -1,3 +1,4 @@
+// @module-tag isolated
 // CI must run every step of the full test run. These tests run .ci/run with a fake `npm` that only prints its
 // arguments, and work out which steps those arguments select.
 import { spawnSync } from 'node:child_process'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // A test whose server is not installed is skipped, except in CI. These tests run Vitest on generated files that
 // require a missing program in a test, in a hook or at the top level, and check the summary of the run.
 import { spawnSync } from 'node:child_process'

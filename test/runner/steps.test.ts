@@ -1,3 +1,4 @@
+// @module-tag isolated
 // `npm test` and its arguments select steps and test files. These tests also pin down what plain `npm test` covers.
 import { execFileSync } from 'node:child_process'
 import { readdirSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // The `versions` part of the soak tests the stores on old and new versions of their servers. These tests check which
 // steps it has, and that it never falls back to the machine's own server.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // On Windows, a contributor is pointed to WSL, and Git does not convert the line endings of a checkout.
 import { execFileSync, spawnSync } from 'node:child_process'
 import { expect, it } from 'vitest'

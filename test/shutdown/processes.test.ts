@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs `shutdownOnSignals` in child processes, and sends them real signals. test/production.test.ts adds keep-alive
 // traffic and a database.
 import { spawn } from 'node:child_process'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Covers the order, timeouts and exit codes of the graceful shutdown, with a fake process and a virtual clock. The
 // expected times follow from its steps (see src/shutdown/shutdown-on-signals.ts), which by default have 25 s in all:
 //

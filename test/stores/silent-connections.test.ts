@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // A store must recover when all of its connections become half-open, many of them idle, while new connections work. A
 // proxy causes this by dropping their data. Each client has the options of the first example on its store's page.
 // test/everyday/ stages the same event for all features, with fewer connections.

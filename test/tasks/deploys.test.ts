@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A rolling deploy of healthy processes must print no warning. This file checks that in virtual time. The tests in
 // test/everyday check the same on real servers, but only if the machine does not stall.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // Tasks store error messages in their records. If the encoding of a Postgres database cannot represent a character of
 // a message, the record must still be written. WIN1252 has "ë", but not "→".
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag alone
 // Runs the examples of the guides as real processes, and checks that they fail over as their pages say. Each test kills
 // or freezes the first process, and then starts a second. The examples run unchanged, so each takeover waits for the
 // default TTL.

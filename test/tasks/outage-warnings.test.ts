@@ -1,3 +1,4 @@
+// @module-tag isolated
 // What elections and schedules print while their store fails, in virtual time.
 import { beforeEach, expect, it, vi } from 'vitest'
 import { StaleTokenError, StoreError, scheduleEach } from '../../src/index.js'

@@ -1,3 +1,5 @@
+// @module-tag alone
+// @module-tag soak/faults
 // Real worker processes write through a fence into one Postgres table while they are killed, frozen and restarted.
 // Each test injects one round of faults. With HOLDFAST_SOAK=1, the tests repeat their rounds for ten minutes. See
 // fleet.ts for how the table is checked, and programs/worker.mjs for the modes of a worker.

@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // Runs the fault simulation of simulation.ts, which must find no violation in the library. With HOLDFAST_SOAK=1, it
 // also runs on mutants, copies of the library with one guard removed, and must find a violation in each.
 import { createRequire } from 'node:module'

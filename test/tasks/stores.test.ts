@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs elections, schedules, partitions and the operator's commands on every store, with real servers. Three clients
 // stand in for three processes, so each has its own store object. The tests run concurrently, on different keys.
 import { mkdtempSync, rmSync } from 'node:fs'

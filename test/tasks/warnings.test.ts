@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The warnings that failing tasks print: each must name the real cause, and a flood of failures in one task must not
 // hide the failure of another. The tests run in virtual time, which starts at midnight.
 import { beforeEach, expect, it } from 'vitest'

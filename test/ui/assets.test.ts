@@ -1,3 +1,4 @@
+// @module-tag unit
 // The web UI's script and style are generated from page/ into src/ui/assets.ts. They must be up to date, and small.
 import { readFileSync } from 'node:fs'
 import { gzipSync } from 'node:zlib'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // `findProblems` gives a program the problems that the web UI shows. These tests run in virtual time.
 import { expect, it } from 'vitest'
 import { ClosedError, createLeases } from '../../src/index.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/faults
 // Follows the web UI as an operator would, from a problem to the process that causes it. The tests use Chromium, Redis
 // and the faulty processes of programs/incident.ts.
 import { once } from 'node:events'

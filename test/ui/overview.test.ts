@@ -1,3 +1,4 @@
+// @module-tag unit
 // The web UI's list has limited room. So similar problems are folded into one line, and the kinds of rows share the
 // available rows.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The web UI accepts an action only if its Origin matches the host. A reverse proxy that rewrites the Host header must
 // therefore set X-Forwarded-Host.
 import { expect, it, onTestFinished } from 'vitest'

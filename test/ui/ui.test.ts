@@ -1,3 +1,4 @@
+// @module-tag unit
 // Tests the responses of the web UI's server in virtual time: the history of keys, the problems that it reports, its
 // load on the store, and its actions.
 import { describe, expect, it, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // A cache without `ambientTransactions` is refused once a library's implicit transactions are set up. A library cannot
 // undo its setup, so each case runs in its own process.
 import { execFile } from 'node:child_process'

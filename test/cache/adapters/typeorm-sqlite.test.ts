@@ -1,3 +1,4 @@
+// @module-tag servers
 // On SQLite, TypeORM uses one query runner for all transactions, and the adapter must still tell them apart. The driver
 // comes from test/clients/node_modules.
 import { expect, it, onTestFinished } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A cached value must come back exactly as it was loaded. A value that cannot be encoded without loss is returned
 // uncached, and an event gives the path to the unsupported part.
 import { runInNewContext } from 'node:vm'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // `cache.waitForInvalidations()` and a serverless function's writes, in virtual time: what they wait for, and when they
 // give up.
 import { describe, expect, it, onTestFinished, vi } from 'vitest'

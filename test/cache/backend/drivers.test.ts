@@ -1,3 +1,4 @@
+// @module-tag servers
 // The cache with real database drivers: which of their result types it can store, and that transactions which exhaust
 // a connection pool can still read cached reference data.
 import pg from 'pg'

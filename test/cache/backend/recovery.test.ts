@@ -1,3 +1,4 @@
+// @module-tag isolated
 // When a cache prints that its store works again, in virtual time.
 import { beforeEach, expect, it } from 'vitest'
 import type { CacheBackend } from '../../../src/cache/backend/contract.js'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // `cache.follow` invalidates entries when their rows change. These tests feed it an iterable of messages (plain, Canal
 // or Debezium) or a fake change log, in virtual time.
 import { Readable } from 'node:stream'

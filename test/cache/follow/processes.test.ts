@@ -1,3 +1,4 @@
+// @module-tag servers
 // Several processes without Redis: each has an in-memory cache, which it keeps fresh by following Postgres.
 import { expect, it, onTestFinished } from 'vitest'
 import { tcpProxy } from '../../../src/testing/proxy.js'

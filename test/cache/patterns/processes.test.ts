@@ -1,3 +1,5 @@
+// @module-tag servers
+// @module-tag soak/faults
 // Three ways to keep a cache consistent with Postgres: following its changes, write-behind, and `owners`. Each test
 // runs real processes, and adds, freezes or kills some of them.
 import { execFile } from 'node:child_process'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // How reads behave when their loads fail, hang or take longer than the TTL, and inside transactions. Several caches on
 // one store stand in for processes, on a virtual clock.
 import { describe, expect, it } from 'vitest'

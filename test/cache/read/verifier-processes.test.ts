@@ -1,3 +1,4 @@
+// @module-tag servers
 // `verifyRate` with one reading and two writing processes on Redis. A check that runs between another process's commit
 // and its invalidation sees a mismatch, but must not report it.
 import { expect, it, onTestFinished } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // `verifyRate` finds forgotten invalidations. It loads a sample of the hits again in the background (a check), and
 // reports an entry that differs from the database both then and at a second check 10 seconds later.
 import { AsyncLocalStorage } from 'node:async_hooks'

@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // Simulates every pair of the cache's options and features (see pairs.ts), and checks that the cache keeps its
 // guarantees with both. HOLDFAST_SOAK=1 adds seeds and load.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // Runs the real cache code under simulated faults (see simulate.ts), and checks its guarantees. With HOLDFAST_SOAK=1,
 // it also runs mutants, which each lack one guard, to show that the simulation can detect a broken cache.
 import { expect, it } from 'vitest'

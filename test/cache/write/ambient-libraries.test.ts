@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs the `ambientTransactions` adapters with the real ORM libraries on Postgres. It covers both the adapters that
 // Holdfast exports and the copies that applications have in their own code.
 import { AsyncResource } from 'node:async_hooks'

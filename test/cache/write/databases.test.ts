@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs `cache.transaction` around the transactions of real drivers, query builders and ORMs, with the cache in Redis.
 // Also covers caching Prisma's results, and a commit whose connection breaks.
 import { randomUUID } from 'node:crypto'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // During a deploy, two releases whose values have different shapes share a write-behind journal. An entry that a
 // release cannot decode is foreign to it: the release must neither return nor save it, and its reads wait for the save.
 import type { PoolClient } from 'pg'

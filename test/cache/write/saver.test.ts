@@ -1,3 +1,4 @@
+// @module-tag servers
 // How write-behind saves and deletes values on Postgres. Each cache saves only its own journal entries, and a key that
 // is locked, hangs or is rejected blocks neither other keys nor the application.
 import type { Pool, PoolClient } from 'pg'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // The cache cannot see some ORM transactions, so it invalidates before their commit and a stale row can stay cached.
 // These tests confirm the advice of docs/guides/cache-transactions.md on Postgres: which transactions to wrap in
 // `cache.transaction`, and in which events a TypeORM subscriber may invalidate.

@@ -1,3 +1,4 @@
+// @module-tag servers
 // Write-behind on Postgres and Redis: `set` appends a value to the journal, every process can read it immediately, and
 // the values are saved to their rows later, in order.
 import type { PoolClient } from 'pg'

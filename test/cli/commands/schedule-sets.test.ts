@@ -1,3 +1,4 @@
+// @module-tag isolated
 // What the CLI prints for a schedule set. The workers and the CLI run in virtual time, and the set is called "sync".
 import { Command } from 'commander'
 import { expect, it, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // `holdfast demo` prints the same on every run, and leaves no process behind.
 import { readdirSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // The CLI on a real Kubernetes API server. It connects either with a kubeconfig, or with the service account that is
 // mounted into a pod.
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // The CLI on MongoDB: URLs, the lease commands, and `doctor`. The server requires authentication.
 import { type Db, MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // The CLI uses whichever database client the project has installed. These tests run its basic commands with the
 // alternative clients: node-redis, postgres.js, and each SQLite driver.
 import { mkdirSync, symlinkSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // `holdfast schedule` on etcd, NATS, Kubernetes and MongoDB resumes without a restart when its connections become
 // half-open, or lead to a former primary. reconnecting.test.ts covers Redis and Postgres.
 import { expect, it } from 'vitest'

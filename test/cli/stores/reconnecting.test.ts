@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // On Redis and Postgres, the CLI replaces its connections after a failover behind one address, and when they become
 // half-open. A TCP proxy causes both: open connections stay with the old primary or drop all data, and new ones work.
 import { once } from 'node:events'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // The CLI on real Redis servers: standalone, with TLS, on a Unix socket, with Sentinel, in a Cluster and as a quorum.
 import { execFileSync } from 'node:child_process'
 import { join } from 'node:path'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // New processes must be able to use a slow server. A proxy delays each response by 2.3 s, so authentication with
 // several round trips takes longer than the CLI's connect timeout of 5 s.
 import { writeFileSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The CLI refuses typos in a store URL that can make it use different locks from the application.
 import { expect, it } from 'vitest'
 import { refuseUrlTypos } from '../../../src/cli/stores/url-warnings.js'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // How a SQLite URL maps to a file on Windows. The tests run on any system, because they replace `node:path` with
 // Node's `path.win32`.
 import { expect, it, onTestFinished, vi } from 'vitest'

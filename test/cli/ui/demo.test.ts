@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Walks through `holdfast ui --demo` in Chromium, and saves screenshots in .cache/screenshots. The demo runs several
 // processes that fail on purpose: one never releases its key, one job always throws, and each leader is killed.
 // The README's docs/page.png is the top of list-1280-light.png.

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Runs the known failures of lock libraries that need only one process. Holdfast must pass each case, and the naive
 // client must fail it, which shows that the case can detect the mistake.
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'

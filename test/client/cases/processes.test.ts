@@ -1,3 +1,4 @@
+// @module-tag servers
 // Runs the cases of processes.ts. The built client must pass each one. A deliberately naive client must fail for
 // the stated reason, which proves that the case can detect its bug.
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/releases
 // An installation with `git+file:` has to keep working. npm takes minutes to build the package that way, so
 // only the soak runs this test.
 import { execFile } from 'node:child_process'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The shared-pool tests rely on the functions of violations.ts. They must report each kind of violation in the stored
 // rows, and accept correct rows.
 import { expect, it } from 'vitest'

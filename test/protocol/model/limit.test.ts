@@ -1,3 +1,4 @@
+// @module-tag soak/spec
 // Checks the rule of `limit` exhaustively for four clients (five in the soak). Negative controls show that the model
 // finds a violation for each departure from the rule.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The memory store and in-memory idempotency records prune themselves, so that they stop growing even if writes are
 // rare. Both keep an entry for a day by default.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Runs the shared tests of leases, fences and idempotency records on a three-member replica set.
 import { describe } from 'vitest'
 import { SOAK } from '../../runner/soak.js'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Keeps `rendered/` equal to the SQL that MySQL and MariaDB run, so that every change of that SQL shows in a diff.
 // `npx vitest run rendered.test -u` writes the files.
 import { createPool } from 'mysql2/promise'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Keeps the files in rendered/ equal to the scripts that Redis runs, so that every change of a script shows in a diff.
 // `npx vitest run rendered.test -u` updates the files.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // In a soak run, repeats the tests of Cluster, Sentinel and replicas on Valkey. The full run covers Valkey only with
 // driver/valkey.test.ts.
 import { describe } from 'vitest'

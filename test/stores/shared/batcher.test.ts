@@ -1,3 +1,4 @@
+// @module-tag unit
 // `Batcher` lets concurrent operations of an SQL store share a statement. These tests check which operations are sent
 // together, which have to wait, and how each call settles.
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // `ConnectionReplacer` watches the requests on a connection. If it stops responding or leads to a replica, the replacer
 // opens new connections and switches to the first that responds to a probe. These tests run in virtual time.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // `memoizeOnClient` keeps an object that all stores on one database client share. It must also find that object again
 // if the client is a Proxy.
 import { expect, it, vi } from 'vitest'

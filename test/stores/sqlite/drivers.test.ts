@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // Runs the cases of the SQLite store and fence on every driver. node:sqlite needs a newer Node, so its cases run in a
 // child process (run-cases.ts), and the tests here report the results.
 import { spawnSync } from 'node:child_process'

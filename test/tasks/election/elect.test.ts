@@ -1,3 +1,4 @@
+// @module-tag isolated
 // `leases.elect` in virtual time: failover, shutdown, backoff after failures, and hung leaders. A round trip to the
 // store takes 2 ms, and a waiting candidate polls once a second. By default, the TTL is 30 s and `drainMs` is 10 s.
 import { beforeEach, expect, it, onTestFinished, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Partitions keep being served although a process is in a crash loop, the store is slow, or calls of `run` hang.
 //
 // The tests run in virtual time. Their deadlines follow from the defaults: the TTL is 30 s, leases are renewed every

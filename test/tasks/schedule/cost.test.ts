@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Schedules must put little load on the store, the event loop and memory. These tests limit that load, and also the
 // delays that infrequent polling causes. They run in virtual time.
 //

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The search for the next time at which a cron pattern matches in a time zone. It must give the same results as the
 // croner package's own search, and stay fast for patterns that would make that search block.
 import { Cron } from 'croner'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Cron patterns: the times that they produce, the caching of those times, and the errors for patterns
 // that would not do what their author expects.
 import { Cron } from 'croner'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The warning about an interrupted or failed run must say truthfully whether the run will start again, and caution that
 // a fence does not stop a repeat. The job is a schedule set with one entry, which runs once, at 00:01.
 import { beforeEach, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // One client has a schedule for each of 1,000 tenants, and all are due at the same time. On real databases, every job
 // must run without a failure.
 import { mkdtempSync, rmSync } from 'node:fs'

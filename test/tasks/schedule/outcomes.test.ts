@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The outcome of a scheduled run is recorded and reported: after a shutdown, a crash, a failure, or a run that hangs.
 // The tests run in virtual time, which starts at midnight. The job runs every minute unless a test sets `everyMs`.
 import { beforeEach, expect, it } from 'vitest'

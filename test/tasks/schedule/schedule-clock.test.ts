@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Schedules on machines with wrong clocks, and schedules that a deploy changes, in virtual time. If a machine's clock
 // is far from the store's, its schedules follow the store's clock.
 import { beforeEach, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A job that has finished its last batch stops its own task, which aborts its own signal. Time is virtual.
 import { expect, it } from 'vitest'
 import type { CurrentRun, Task } from '../../../src/index.js'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Each Node release bundles its own time zone data, so two processes can disagree on when 3:00 is. They must still
 // start each run once. These tests use virtual time and two copies of the library: in January, 3:00 in `ZONE` is
 // 10:00 UTC for `earlyLibrary`, and 11:00 UTC for `lateLibrary`.

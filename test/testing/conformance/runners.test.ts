@@ -1,3 +1,4 @@
+// @module-tag servers
 // `runConformance` and `checkConformance` must work with any test runner. Two tests run the suite from the built
 // package under node:test. The stores' own conformance tests show that it runs under Vitest.
 import { execFile } from 'node:child_process'

@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // Tests the simulation itself: with any one guard removed, it must find a violation of the guarantee that the guard
 // upholds. The mutants run with HOLDFAST_SOAK=1.
 import { availableParallelism } from 'node:os'

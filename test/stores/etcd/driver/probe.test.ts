@@ -1,3 +1,4 @@
+// @module-tag unit
 // Before its first request, the store probes its endpoints to find one that responds.
 import { expect, it } from 'vitest'
 import type { ConnectionSettings } from '../../../../src/stores/etcd/driver/client.js'

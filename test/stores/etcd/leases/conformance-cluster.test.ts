@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Runs the conformance suite on an etcd cluster of three members. Only the topology differs from conformance.test.ts,
 // so this file runs only in the soak.
 import { describe } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // An API server responds with 401 or 403 for some seconds after it starts, and also when a permission is missing. A
 // waiting acquire must outlast the first case, and fail in the second. The tests run in virtual time.
 import { expect, it } from 'vitest'

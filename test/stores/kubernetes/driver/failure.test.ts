@@ -1,3 +1,4 @@
+// @module-tag unit
 // How a failed write to the API server becomes a StoreError: its outcome after a socket error, and its message.
 import { expect, it } from 'vitest'
 import { toStoreError } from '../../../../src/stores/kubernetes/driver/failure.js'

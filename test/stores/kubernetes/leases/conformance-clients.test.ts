@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Runs the conformance suite on the Kubernetes store, through @kubernetes/client-node.
 import { Agent } from 'node:https'
 import { afterAll } from 'vitest'

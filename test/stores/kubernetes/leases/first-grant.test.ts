@@ -1,3 +1,4 @@
+// @module-tag unit
 // A new Lease must exist for a second before its first grant. A single attempt must still succeed, even if a short TTL
 // limits each call to a quarter of a second. The tests use virtual time, because a loaded machine may not be that fast.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // How Lease objects are read: claims in the holder's identity, and objects that Holdfast did not write.
 import { expect, it } from 'vitest'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'

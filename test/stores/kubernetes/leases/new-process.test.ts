@@ -1,3 +1,4 @@
+// @module-tag unit
 // The API server does not expire Leases, so a new process must itself see a Lease go unrenewed for one TTL (30 s by
 // default). It must take over from a dead holder and never from a live one, even if its clock is wrong.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // How often a waiting client polls the API server, with and without an open watch. The tests run in virtual time.
 import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'

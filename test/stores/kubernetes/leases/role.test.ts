@@ -1,3 +1,4 @@
+// @module-tag unit
 // The Role is printed as YAML, so a name that a parser could read as a number, a boolean or null must be quoted.
 import { expect, it } from 'vitest'
 import { kubernetesRole } from '../../../../src/stores/kubernetes/index.js'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The watch that all waiters of a store share, with a fake client. store.test.ts tests it on a real API server.
 import { expect, it } from 'vitest'
 import type { KubernetesWatch } from '../../../../src/stores/kubernetes/index.js'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Runs the shared tests of idempotency records on `memoryRecords`, in virtual time.
 import { expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'

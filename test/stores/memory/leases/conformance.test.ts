@@ -1,3 +1,4 @@
+// @module-tag unit
 // Runs the conformance suite on the memory store, in virtual time. It leaves out the cases that need `open`, which
 // gives a second store on the same data.
 import { describe, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // After the balancer has moved a range of a sharded collection, the next transaction on it can fail with StaleConfig.
 // `fence.transaction` never reruns its work, so the docs advise `fence.admit` inside the driver's `withTransaction`.
 import { expect, it, onTestFinished } from 'vitest'

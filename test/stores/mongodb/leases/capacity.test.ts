@@ -1,3 +1,5 @@
+// @module-tag alone
+// @module-tag soak/topologies
 // How many leases one process can renew on MongoDB. That depends on free CPU time, so this file runs alone.
 import { describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'

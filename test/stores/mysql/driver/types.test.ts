@@ -1,3 +1,4 @@
+// @module-tag unit
 // The types of mysql2 are assignable to those of the store and the fence, without a cast.
 import type * as callbacks from 'mysql2'
 import type * as mysql from 'mysql2/promise'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // A fence rejects stale tokens (guarantee G7) even if the holders use different primaries: Galera on MariaDB, or a
 // multi-primary group on MySQL. Row locks are local to a node, so only a write to the same row stops a stale holder on
 // a lagging node. So each fenced transaction writes the fence's row, and a holder's transactions cannot overlap.

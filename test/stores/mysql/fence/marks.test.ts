@@ -1,3 +1,4 @@
+// @module-tag unit
 // A transaction announces its connection and token by locking keys, called marks. A waiter that it blocks can only test
 // whether a key is locked, and must work out both from that. Here, a set of keys stands in for the server's locks.
 import fc from 'fast-check'

@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // Random correct programs must behave the same with and without `admit`, on MySQL and MariaDB.
 import mysql2 from 'mysql2/promise'
 import { beforeAll } from 'vitest'

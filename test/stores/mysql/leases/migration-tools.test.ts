@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Checks which migration tools of ORMs drop Holdfast's tables, with the settings that docs/guides/orms.md recommends.
 // Prisma's tools are left out, because on MySQL they need its native engine.
 import type { RowDataPacket } from 'mysql2/promise'

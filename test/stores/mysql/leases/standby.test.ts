@@ -1,3 +1,4 @@
+// @module-tag unit
 // The MySQL store polls for waiters, but not for the standbys of elections.
 
 import { createPool } from 'mysql2/promise'

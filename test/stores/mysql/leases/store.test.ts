@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Tests how the MySQL store works with its pool and server: invalid arguments, session settings, the names and creation
 // of tables, privileges, errors, the range of tokens, pruning and batches.
 import { type ChildProcess, fork } from 'node:child_process'

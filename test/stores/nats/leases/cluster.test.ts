@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Leases in a cluster of three servers, in a bucket with one replica. Only one server stores such a bucket, so leases
 // are unavailable while that server is down, and unaffected while the others are.
 import { type KV, Kvm } from '@nats-io/kv'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Runs the whole conformance suite on the NATS store. The soak also runs it on a bucket in a cluster of three.
 import { jetstream } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // A cache follows row changes in Postgres, from triggers or from logical replication. Covers which changes it receives,
 // how it recovers from a lost slot or position, and the errors during setup.
 import { Cluster } from 'ioredis5'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Bun's SQL client is treated as postgres.js, but its errors and statements have a different shape. These tests imitate
 // those shapes. test/clients/runtimes/bun.mjs runs the real client.
 import { expect, it } from 'vitest'

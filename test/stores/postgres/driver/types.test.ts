@@ -1,3 +1,4 @@
+// @module-tag unit
 // The types of pg and postgres.js are assignable to those of the store and the fence, without a cast.
 import type pg from 'pg'
 import type postgres from 'postgres'

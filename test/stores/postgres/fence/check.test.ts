@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // The parts of the fence's check that only Postgres has: the guard for postgres.js 3, stale snapshots, reports of long
 // waits, and the termination of frozen holders.
 //

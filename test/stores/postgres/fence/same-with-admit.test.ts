@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // Random correct programs must behave the same with and without `admit`, on Postgres.
 import pg from 'pg'
 import postgres from 'postgres'

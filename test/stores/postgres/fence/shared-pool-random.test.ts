@@ -1,3 +1,4 @@
+// @module-tag soak/faults
 // Fenced and ordinary transactions share a pool, while Postgres closes connections at random.
 import { defineSharedPoolTests } from '../../../faults/shared-pool/cases.js'
 import { PostgresFixture } from '../harness.js'

@@ -1,3 +1,4 @@
+// @module-tag isolated
 // Idempotency records in PGlite, as in an application's test of a webhook. The cases that all stores share run too.
 import { PGlite, type Transaction } from '@electric-sql/pglite'
 import { sql } from 'drizzle-orm'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Idempotency records on a real Postgres server. The tests that all stores share run with each client library, and in
 // the soak behind PgBouncer. The other tests cover behaviour that is specific to Postgres.
 import type pg from 'pg'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Runs the conformance suite against the Postgres store behind PgBouncer, which assigns a server connection to each
 // transaction. LISTEN does not work there, so the connection that listens for wake-ups goes directly to the server.
 

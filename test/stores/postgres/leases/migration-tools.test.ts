@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // The migration tools of ORMs may drop tables that they do not know. These tests run the real tools, and check that the
 // settings in the guides protect Holdfast's tables.
 import pg from 'pg'

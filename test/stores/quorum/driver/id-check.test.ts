@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A quorum sends no request to a node before it has checked the node's server id. These tests cover the requests that
 // wait while that check hangs, in virtual time.
 import { setFlagsFromString } from 'node:v8'

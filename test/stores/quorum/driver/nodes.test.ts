@@ -1,3 +1,4 @@
+// @module-tag unit
 // Which stores a quorum accepts as nodes, how it checks their server ids, and how it combines their capabilities,
 // records and errors.
 import { mkdtempSync, rmSync, symlinkSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // What a node's timeout says when its store knows why it has not responded.
 import { expect, it } from 'vitest'
 import { explainTimeout } from '../../../../src/core/store-call.js'

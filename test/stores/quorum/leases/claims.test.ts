@@ -1,3 +1,4 @@
+// @module-tag unit
 // The quorum's memory of claims stays small, although lost leases are never released.
 import { expect, it } from 'vitest'
 import { ClaimRegistry } from '../../../../src/stores/quorum/leases/claims.js'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // The conformance suite on quorums of real Redis masters, without the cases that need a queue. In each case,
 // one master lags at random.
 import { afterAll, beforeAll, describe, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The conformance suite on quorums of one to five memory stores, in virtual time, without the cases that need a queue
 // or a second handle.
 import { describe, it } from 'vitest'

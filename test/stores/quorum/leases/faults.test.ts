@@ -1,3 +1,4 @@
+// @module-tag unit
 // How a quorum answers, and which leases it leaves on its nodes, when nodes hang, throw or restart without their data.
 // The tests run in virtual time.
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Healing copies a lease to the nodes that are missing it, so that the lease survives the loss of another node. It must
 // work even while rivals keep asking for the key. These tests run in virtual time.
 import { describe, expect, it } from 'vitest'

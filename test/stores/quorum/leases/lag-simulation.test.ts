@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // The conformance suite on quorums with nodes that lag at random, in virtual time. The soak tries more seeds.
 import { expect, it } from 'vitest'
 import { sleep } from '../../../../src/core/sleep.js'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // When one node lags, requests reach it in a different order than the other nodes. These tests force such orders in
 // virtual time, and check the quorum's answers and how the conformance suite judges them.
 import { expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // A node can grant a claim after the quorum has already refused or released it. Such a late vote must not leave the key
 // locked on that node. Delays on single connections force each order of events, in virtual time.
 import { describe, expect, it } from 'vitest'

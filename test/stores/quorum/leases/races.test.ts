@@ -1,3 +1,4 @@
+// @module-tag unit
 // Races between several requests of one claim, and between a request and the end of its claim. Delays on single
 // connections force each order of events, in virtual time. Each test fails without the guard that it covers.
 import { describe, expect, it } from 'vitest'

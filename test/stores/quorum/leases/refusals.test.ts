@@ -1,3 +1,4 @@
+// @module-tag unit
 // When a quorum may refuse an acquire, and how long that takes, in virtual time. Callers that make a single attempt
 // must never all be refused a free key.
 import { expect, it } from 'vitest'

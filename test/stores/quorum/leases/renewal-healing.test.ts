@@ -1,3 +1,4 @@
+// @module-tag unit
 // After a majority has renewed a lease, healing copies it to the nodes that have lost it, but only while the lease
 // lasts. These tests run in virtual time. healing.test.ts covers healing under contention.
 import { describe, expect, it } from 'vitest'

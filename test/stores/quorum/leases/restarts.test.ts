@@ -1,3 +1,4 @@
+// @module-tag unit
 // Acquires with `waitAfterLossMs`, after three of five nodes have restarted without their data, in virtual time.
 import { expect, it } from 'vitest'
 import { createVirtualQuorum, expectStoreError, TTL_MS } from '../virtual-quorum.js'

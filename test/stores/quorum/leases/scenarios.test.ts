@@ -1,3 +1,4 @@
+// @module-tag unit
 // Runs the failure scenarios with the real quorum, which must pass them all. Naive quorums with known flaws must fail
 // some of them, which shows that the scenarios can detect those flaws.
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Clients that acquire at the same moment and split the vote, in virtual time. In every round, each client gets the
 // votes of its nearest nodes first, so all but one have to withdraw. Every client must still get the key soon.
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Withdrawals are retried for a minute, and sent to a node only a few at a time. These tests queue more of them for a
 // hung node than can be tried within that minute, in virtual time.
 import { expect, it } from 'vitest'

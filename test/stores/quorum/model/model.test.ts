@@ -1,3 +1,4 @@
+// @module-tag soak/spec
 // Explores every interleaving of small quorums, and checks that no rule is violated and that each guard is needed.
 // state.ts describes the rules and guards. A failing test prints the steps that led to the violation.
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // An operator can set an eviction policy while the application runs, so a call that starts work rereads a policy that
 // is ten seconds old. The monotonic clock is stopped, and moves only when a test ages the policy.
 import { Redis } from 'ioredis'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // A store receives wake-ups on a separate Pub/Sub connection. These tests route that connection through proxies, which
 // cut it or leave it half-open, with each client on one server, in a Cluster and through Sentinel.
 import type { EventEmitter } from 'node:events'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // If a call times out because its connection has failed, the error message begins with the connection's error.
 import { expect, it } from 'vitest'
 import { explainTimeout } from '../../../../src/core/store-call.js'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // How `ScriptBatcher` groups concurrent operations into script calls. A fake server records the calls.
 import { expect, it, vi } from 'vitest'
 import { BATCH_MAX, ScriptBatcher, type ScriptCall } from '../../../../src/stores/redis/leases/batches.js'

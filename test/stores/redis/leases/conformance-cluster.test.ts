@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Runs the conformance suite on a Redis Cluster of three masters, with ioredis and node-redis.
 import { RedisCluster, RedisServer } from '../../../servers/redis.js'
 import { getClientKind } from '../clients.js'

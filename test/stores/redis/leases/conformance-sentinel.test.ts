@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Runs the conformance suite on a Redis primary that is found through Sentinel, with ioredis and node-redis.
 import { RedisReplication } from '../../../servers/redis.js'
 import { defineConformanceTests } from '../conformance.js'

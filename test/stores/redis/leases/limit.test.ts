@@ -1,3 +1,4 @@
+// @module-tag soak/random
 // With `limit`, several claims hold one key as a semaphore. These tests cover how Redis stores the holders, and that
 // the Lua scripts decide as the protocol does.
 import type { Redis } from 'ioredis'

@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Leases in a Cluster and through Sentinel: a slot that moves while its leases are held, a failover during a hold, and
 // a Cluster that is down. Several tests use a prefix in braces, a hash tag, to put all their keys in one slot.
 import { Redis } from 'ioredis'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // An operation whose row is locked is retried, but not until its timeout: a response that came too late would leave the
 // outcome unknown. The last quarter of the timeout is reserved, but at least 100 ms and at most 1 s.
 import { describe, expect, it } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The SQL of the lease schema must be readable in the database. Migration tools, proxies and drivers scan it without
 // parsing it, so its comments must contain nothing that they could mistake for SQL.
 import { describe, expect, it } from 'vitest'

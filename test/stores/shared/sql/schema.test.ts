@@ -1,3 +1,4 @@
+// @module-tag unit
 // Errors about a feature's tables show the `holdfast schema` command that prints their SQL. It must be safe to copy.
 import { expect, it } from 'vitest'
 import { buildSchemaCommand } from '../../../../src/stores/shared/sql/schema.js'

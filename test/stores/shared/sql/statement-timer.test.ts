@@ -1,3 +1,4 @@
+// @module-tag unit
 // `StatementTimer` limits how long a statement waits for a pooled connection, and how long it then runs. Without
 // `spareMs`, both share one timeout. With it, the wait may take that much longer, and the statement then gets a full
 // timeout of its own.

@@ -1,3 +1,4 @@
+// @module-tag unit
 // `watchForWakeUps` turns a backend's watch of a record into wake-ups for a waiter. These tests cover how it ends.
 import { expect, it, vi } from 'vitest'
 import { watchForWakeUps } from '../../../../src/stores/shared/versioned/watch.js'

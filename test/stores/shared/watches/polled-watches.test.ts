@@ -1,3 +1,4 @@
+// @module-tag unit
 // MySQL and SQLite send no notifications, so `PolledWatches` polls the keys of all waiters to wake them. These tests
 // run in virtual time, with a fake database.
 import { expect, it } from 'vitest'

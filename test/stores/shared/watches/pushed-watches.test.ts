@@ -1,3 +1,4 @@
+// @module-tag unit
 // `PushedWatches` delivers the wake-ups that Redis and Postgres publish to waiters. These tests run in virtual time
 // with a fake connection, on which they fail subscriptions and deliver messages.
 //

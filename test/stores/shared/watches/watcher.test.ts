@@ -1,3 +1,4 @@
+// @module-tag unit
 // `Watcher` delivers wake-ups and errors to one waiter, as an async iterator.
 import { expect, it } from 'vitest'
 import { Watcher } from '../../../../src/stores/shared/watches/watcher.js'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The statements of bun:sqlite have a `raw` method with another meaning than in better-sqlite3. This test imitates
 // that shape. test/clients/runtimes/bun-sqlite.mjs runs the real driver.
 import { expect, it, vi } from 'vitest'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // libsql has an SQLite version that can lose committed writes during a checkpoint (see version.ts). On such a version,
 // the store must checkpoint the write-ahead log only while no other connection can write.
 import { statSync, symlinkSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Injects driver errors into each step of the SQLite store. The tests check which error the caller gets, and that the
 // store still works afterwards.
 import Database from 'libsql'

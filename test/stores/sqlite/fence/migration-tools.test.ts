@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Checks which ORM migration tools drop Holdfast's tables from an application's SQLite database, and that the settings
 // in the guides prevent it.
 import { mkdtempSync, rmSync } from 'node:fs'

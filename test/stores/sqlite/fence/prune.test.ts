@@ -1,3 +1,4 @@
+// @module-tag unit
 // Runs the shared tests of `fence.prune` on SQLite, and checks its query plan. fence-cases.ts has a basic case that
 // runs on every driver.
 import { DatabaseSync } from '@photostructure/sqlite'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // `onceInTransaction` commits an idempotency record together with its effect, on the application's own SQLite
 // connection. The effect is a payment of 100 from an account with a balance of 1000.
 import { mkdtempSync, rmSync } from 'node:fs'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Runs the shared tests of idempotency records on SQLite, with two connections to one file and a virtual clock.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // Runs the whole conformance suite on the SQLite store, with several stores on one file and a virtual clock.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'

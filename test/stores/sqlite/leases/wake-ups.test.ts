@@ -1,3 +1,4 @@
+// @module-tag unit
 // The SQLite store wakes its own waiters directly after a release. store-cases.ts and limit-cases.ts cover the polls by
 // which it learns of the releases of other connections.
 import Database from 'libsql'

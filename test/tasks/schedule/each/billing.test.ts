@@ -1,3 +1,4 @@
+// @module-tag servers
 // The guide to tenant schedules has a `bill` function that catches up on every day without an invoice. This test
 // extracts it from the guide and runs it, unchanged, on Postgres.
 import { mkdirSync, writeFileSync } from 'node:fs'

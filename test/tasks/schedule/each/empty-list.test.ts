@@ -1,3 +1,4 @@
+// @module-tag isolated
 // A list that is empty by mistake stops every tenant. That must raise an alert, and must not cost their records. Time
 // is virtual.
 import { beforeEach, expect, it } from 'vitest'

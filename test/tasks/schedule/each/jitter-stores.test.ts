@@ -1,3 +1,5 @@
+// @module-tag servers
+// @module-tag soak/faults
 // A rolling deploy adds an hour of jitter to many tenants on a real server. The soak has 10,000 tenants.
 import { Redis } from 'ioredis'
 import pg from 'pg'

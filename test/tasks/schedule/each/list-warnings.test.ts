@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The warnings about a schedule set's list as a whole: a summary of its invalid rows, and an empty list. Time is
 // virtual.
 import { expect, it } from 'vitest'

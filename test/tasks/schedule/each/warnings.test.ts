@@ -1,3 +1,4 @@
+// @module-tag isolated
 // The warnings that `retryFailed` and `scheduleEach` print, in virtual time.
 import { expect, it } from 'vitest'
 import { fixed } from '../../../../src/index.js'

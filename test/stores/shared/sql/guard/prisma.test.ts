@@ -1,3 +1,4 @@
+// @module-tag unit
 // How `guardPrisma` wraps an adapter. prisma-guard-cases.ts tests it with real transactions.
 import { inspect } from 'node:util'
 import pg from 'pg'

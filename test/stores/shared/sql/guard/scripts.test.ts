@@ -1,3 +1,4 @@
+// @module-tag unit
 // Which strings of several statements start or end a transaction. ../script-cases.ts compares that with real servers.
 import { describe, expect, it } from 'vitest'
 import { hasLaterBoundary } from '../../../../../src/stores/shared/sql/guard/scripts.js'

@@ -1,3 +1,4 @@
+// @module-tag unit
 // How the guard classifies statements, and the errors with which MySQL rolls back.
 import { expect, it } from 'vitest'
 import { boundaryOf, isWriteStatement } from '../../../../../src/stores/shared/sql/guard/statements.js'
