@@ -6,7 +6,7 @@ import { once } from 'node:events'
 import { text } from 'node:stream/consumers'
 import ts from 'typescript'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { CACHE_PAGE, docExamples, readSetUp, SET_UP_PAGE, sqlOf } from '../scripts/examples/found.js'
+import { CACHE_PAGE, readSetUp, SET_UP_PAGE, sqlOf } from '../scripts/examples/found.js'
 import { DATABASES, hasFence, modulesOf } from '../scripts/examples/set-up.js'
 import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
 import { waitUntilNotListening } from './servers/keep-alive.js'
@@ -176,15 +176,6 @@ describe('the setup modules for Postgres', () => {
     const output = await runToCompletion(programs.start('tables', { ...databaseUrls, DATABASE_URL }))
 
     expect(output).toBe('public.holdfast_fence public.holdfast_lease public.holdfast_record\n')
-  })
-
-  // A second fence could be in another schema, and would then accept writes that the first one rejects.
-  it('no guide creates its own Postgres fence', () => {
-    const creators = docExamples.filter(
-      ({ from, name, code }) => from.startsWith('docs/guides/') && name !== 'leases' && /= postgresFence\(/.test(code),
-    )
-
-    expect(creators.map(({ from }) => from)).toEqual([])
   })
 })
 

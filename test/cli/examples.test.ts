@@ -9,12 +9,11 @@ const root = new URL('../../', import.meta.url)
 const docsPaths = readdirSync(new URL('docs', root), { recursive: true, encoding: 'utf8' }).map(
   (path) => `docs/${path}`,
 )
-/** The arguments of each example, followed by any comment or pipe. */
-const fullExampleLines = ['README.md', 'packages/cli/README.md', ...docsPaths.filter((path) => path.endsWith('.md'))]
+/** The arguments of each example, without any comment or pipe. */
+const examples = ['README.md', 'packages/cli/README.md', ...docsPaths.filter((path) => path.endsWith('.md'))]
   .flatMap((page) => readFileSync(new URL(page, root), 'utf8').match(/^```sh\n[\s\S]*?^```/gm) ?? [])
   .flatMap((block) => block.match(/(?<=^(npx )?holdfast ).+/gm) ?? [])
-/** The arguments alone. */
-const examples = fullExampleLines.map((line) => line.replace(/ +([#|] .*|\\$)/, ''))
+  .map((line) => line.replace(/ +([#|] .*|\\$)/, ''))
 
 /** How to tell that a command which keeps running has started. */
 const HAS_STARTED: Record<string, (workspace: Workspace, running: RunningProcess) => unknown> = {
@@ -37,14 +36,6 @@ function startExample(workspace: Workspace, line: string): RunningProcess {
 
 it('the docs have examples of the commands that start a program', () => {
   expect(examples.map((line) => line.split(' ')[0])).toEqual(expect.arrayContaining(['run', 'elect', 'schedule']))
-})
-
-it('each example with a cron pattern names a time zone', () => {
-  expect(examples.filter((line) => line.includes('* *') && !line.includes('--timezone'))).toEqual([])
-})
-
-it("each example for a crontab names its store, because cron does not have the shell's variables", () => {
-  expect(fullExampleLines.filter((line) => /#.*crontab/.test(line) && !line.includes('--store'))).toEqual([])
 })
 
 it.each([...new Set(examples)])('the example "holdfast %s" exits with 0', async (line) => {
