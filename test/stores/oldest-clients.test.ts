@@ -1,3 +1,4 @@
+// @module-tag soak/topologies
 // Holdfast must work with the oldest release of each database client that docs/supported-versions.md lists. Each test
 // gives an application only that release, and runs the main features (main-jobs.mjs) and the CLI in it.
 import { cpSync, readFileSync, writeFileSync } from 'node:fs'
@@ -87,6 +88,7 @@ it('docs/supported-versions.md lists the oldest client releases that are tested'
 
 it.each(CLIENTS.map((client) => [nameWithVersion(client), client] as const))(
   'with %s, the main features and the CLI work, and their processes exit',
+  { tags: 'soak-only' },
   async (_, { name, installedName = name, extraPackages, start }) => {
     const appFolder = createAppWithPackages({ [name]: installedName, ...extraPackages })
     for (const file of ['main-jobs.mjs', 'connectors.mjs']) cpSync(join(OLDEST_FOLDER, file), join(appFolder, file))

@@ -1,10 +1,10 @@
 // @module-tag soak/topologies
+// @module-tag soak-only
 // The CLI uses whichever database client the project has installed. These tests run its basic commands with the
 // alternative clients: node-redis, postgres.js, and each SQLite driver.
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterAll, describe, expect, it } from 'vitest'
-import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
@@ -29,14 +29,8 @@ afterAll(async () => {
   for (const cleanUp of cleanups) await cleanUp()
 })
 
-/**
- * Runs `ls`, `run` and `doctor`. The demo waits for a lease to expire, so outside the soak it runs only with
- * `withDemo`. With `node`, all commands are spawned with that executable, even those that only read.
- */
-async function expectCommandsToWork(
-  workspace: Workspace,
-  { node, withDemo = false }: { node?: string; withDemo?: boolean } = {},
-) {
+/** Runs `ls`, `run`, `demo` and `doctor`. With `node`, even the commands that only read are spawned with that program. */
+async function expectCommandsToWork(workspace: Workspace, { node }: { node?: string } = {}) {
   const nodePath = node ?? process.execPath
   const holdfast = (...args: string[]) => workspace.spawn(nodePath, [CLI_PATH, ...args]).exited
   const runReadOnly = (...args: string[]) =>
@@ -54,13 +48,11 @@ async function expectCommandsToWork(
   expect(await holdfast('run', 'k', '--wait', '0s', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
   expect((await runReadOnly('ls', '--all')).stdout).toMatch(/\nk +\S+ +\d+ +free +2 /)
 
-  if (withDemo || SOAK) {
-    expect(await holdfast('demo', '--store')).toMatchObject({
-      code: 0,
-      stderr: '',
-      stdout: expect.stringContaining('rejected as stale'),
-    })
-  }
+  expect(await holdfast('demo', '--store')).toMatchObject({
+    code: 0,
+    stderr: '',
+    stdout: expect.stringContaining('rejected as stale'),
+  })
 
   const { stdout, stderr } = await runReadOnly('doctor')
   expect(stderr).toBe('')
@@ -72,15 +64,14 @@ describe('the CLI with node-redis', () => {
     const server = await RedisServer.start('--requirepass', 's3cret')
     cleanups.push(() => server.stop())
 
-    await expectCommandsToWork(createProject('redis', `redis://:s3cret@${HOST}:${server.port}/3`), { withDemo: true })
+    await expectCommandsToWork(createProject('redis', `redis://:s3cret@${HOST}:${server.port}/3`))
 
     const { code, stderr } = await runCliInProcess(createProject('redis', `redis://${HOST}:${server.port}`), 'ls')
     expect(code).toBe(69)
     expect(stderr).toMatch(/the server requires a password/)
   })
 
-  // In the full run, unresponsive-hosts.test.ts runs a command with this client through Sentinel and in a Cluster.
-  it.runIf(SOAK)('works through Sentinel', async () => {
+  it('works through Sentinel', async () => {
     const replication = await RedisReplication.start()
     cleanups.push(() => replication.stop())
     const hosts = [await freePort(), ...replication.sentinelPorts].map((port) => `${HOST}:${port}`)
@@ -88,7 +79,7 @@ describe('the CLI with node-redis', () => {
     await expectCommandsToWork(createProject('redis', `redis+sentinel://${hosts}/${replication.name}`))
   })
 
-  it.runIf(SOAK)('works on a Cluster', async () => {
+  it('works on a Cluster', async () => {
     const cluster = await RedisCluster.start()
     cleanups.push(() => cluster.stop())
 
@@ -120,7 +111,7 @@ it('the CLI works with postgres.js', async () => {
   const server = await PostgresServer.start()
   cleanups.push(() => server.stop())
 
-  await expectCommandsToWork(createProject('postgres', server.url), { withDemo: true })
+  await expectCommandsToWork(createProject('postgres', server.url))
 })
 
 describe('the CLI on SQLite', () => {

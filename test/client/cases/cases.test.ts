@@ -1,4 +1,5 @@
 // @module-tag isolated
+// @module-tag soak/mutants
 // Runs the known failures of lock libraries that need only one process. Holdfast must pass each case, and the naive
 // client must fail it, which shows that the case can detect the mistake.
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
@@ -31,7 +32,7 @@ describe('known failures of lock libraries', () => {
   for (const { title, run, naiveFailure } of cases) {
     it(title, () => run(createCaseFixture(createHoldfastClient, time)))
 
-    it(`a naive client fails: ${title}`, async () => {
+    it(`a naive client fails: ${title}`, { tags: 'soak-only' }, async () => {
       await expect(run(createCaseFixture(createNaiveClient, time))).rejects.toThrow(naiveFailure)
     })
   }

@@ -5,12 +5,11 @@ import { KubernetesServer } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { realSleep } from '../../servers/waiting.js'
 import { defineServerConformanceTests } from '../../testing/conformance/on-server.js'
-import { extendedConformance } from '../../testing/conformance/renewed-ttl.js'
 
 /** Returns a function that opens a store in the namespace. */
 type Connect = (server: KubernetesServer, namespace: KubernetesNamespace) => () => LeaseStore
 
-export function defineConformanceTests(name: string, connect: Connect, cases = extendedConformance): void {
+export function defineConformanceTests(name: string, connect: Connect): void {
   // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
   // machine a lease expires between two steps of a case.
   vi.setConfig({ maxConcurrency: 12 })
@@ -23,7 +22,6 @@ export function defineConformanceTests(name: string, connect: Connect, cases = e
 
   defineServerConformanceTests({
     name,
-    cases,
     doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one TTL.
     async create() {
       // In a shared namespace, each watch and list would carry the Leases of all cases.

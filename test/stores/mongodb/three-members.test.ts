@@ -1,9 +1,8 @@
 // @module-tag soak/topologies
+// @module-tag soak-only
 // Runs the shared tests of leases, fences and idempotency records on a three-member replica set.
 import { describe } from 'vitest'
-import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
-import { casesWithoutExpiry } from '../../testing/conformance/on-server.js'
 import { defineFenceTests } from './fence/cases.js'
 import { mongodbFixtureForSuite } from './harness.js'
 import { defineRecordsTests } from './idempotency/cases.js'
@@ -15,8 +14,6 @@ const fixture = mongodbFixtureForSuite(() =>
   MongodbServer.startReplicaSet([{}, { priority: 0 }, { priority: 0 }], { electionTimeoutMs: 60_000 }),
 )
 
-// Only the soak run includes the cases that wait for a lease to expire. Expiry depends on the primary's clock alone,
-// so leases/conformance.test.ts covers it on one member.
-defineConformanceTests('MongoDB, three members', fixture, SOAK ? undefined : casesWithoutExpiry)
+defineConformanceTests('MongoDB, three members', fixture)
 describe('fenced transactions', () => defineFenceTests(fixture))
 defineRecordsTests(fixture)

@@ -47,11 +47,6 @@ const withDoubleTtl =
     return target.ttlMs === undefined ? target : { ...target, ttlMs: 2 * target.ttlMs }
   }
 
-/** The cases that test a store's client: those that use `watch`, and those that never wait. */
-export const casesWithoutExpiry: readonly ConformanceCase[] = extendedConformance.filter(
-  (testCase) => getWaitMs(testCase) === 0 || testCase.needs?.includes('watch'),
-)
-
 interface Options {
   readonly name: string
   readonly create: ConformanceFactory

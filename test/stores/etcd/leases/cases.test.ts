@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // Common bugs of locks on etcd. Each test shows that Holdfast avoids one. As a negative control, it also shows that the
 // naive lock from naive.ts has that bug.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -5,6 +6,7 @@ import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
+import { SOAK } from '../../../runner/soak.js'
 import { EtcdServer, enableAuth, postToGateway } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -51,8 +53,10 @@ describe.concurrent('etcd: common bugs of locks', () => {
     expect((granted as { ttlMs: number }).ttlMs).toBeLessThanOrEqual(1_000 * grantedSeconds)
 
     // The naive lock rounds down, and so relies on more time than etcd has granted.
-    await createNaiveLock(server.url, key, 'a', ttlMs).acquire()
-    expect(1_000 * (await readGrantedSeconds(`lock/${key}`))).toBeLessThan(ttlMs)
+    if (SOAK) {
+      await createNaiveLock(server.url, key, 'a', ttlMs).acquire()
+      expect(1_000 * (await readGrantedSeconds(`lock/${key}`))).toBeLessThan(ttlMs)
+    }
   })
 
   it('releasing a key does not release the keys that have it as a prefix', async () => {
@@ -66,12 +70,14 @@ describe.concurrent('etcd: common bugs of locks', () => {
     for (const name of names.slice(1)) expect(await store.inspect(name)).toMatchObject({ key: name, state: 'held' })
 
     // The naive lock deletes by prefix, so the longer key gets two holders at once.
-    const [shorterLock, longerLock] = [key, `${key}:1`].map((name) => createNaiveLock(server.url, name, name, TTL_MS))
-    await shorterLock?.acquire()
-    await longerLock?.acquire()
-    await shorterLock?.release()
-    expect(await createNaiveLock(server.url, `${key}:1`, 'z', TTL_MS).acquire()).toBe(true)
-    expect(longerLock?.actsAsHolder).toBe(true)
+    if (SOAK) {
+      const [shorterLock, longerLock] = [key, `${key}:1`].map((name) => createNaiveLock(server.url, name, name, TTL_MS))
+      await shorterLock?.acquire()
+      await longerLock?.acquire()
+      await shorterLock?.release()
+      expect(await createNaiveLock(server.url, `${key}:1`, 'z', TTL_MS).acquire()).toBe(true)
+      expect(longerLock?.actsAsHolder).toBe(true)
+    }
   })
 
   it('concurrent renewals of one lease all succeed', async () => {
@@ -84,12 +90,14 @@ describe.concurrent('etcd: common bugs of locks', () => {
     expect(outcomes.flat().map(({ is }) => is)).toEqual(Array.from({ length: 8 }, () => 'renewed'))
 
     // The naive lock renews by compare-and-swap, so its own renewals conflict with each other.
-    const naiveLock = createNaiveLock(server.url, key, 'a', TTL_MS)
-    await naiveLock.acquire()
-    await waitUntil('a renewal of the naive lock to fail', async () => {
-      const results = await Promise.all(Array.from({ length: 8 }, () => naiveLock.renew()))
-      return results.includes(false)
-    })
+    if (SOAK) {
+      const naiveLock = createNaiveLock(server.url, key, 'a', TTL_MS)
+      await naiveLock.acquire()
+      await waitUntil('a renewal of the naive lock to fail', async () => {
+        const results = await Promise.all(Array.from({ length: 8 }, () => naiveLock.renew()))
+        return results.includes(false)
+      })
+    }
   })
 
   it('an unreachable server is reported as an error rather than as "held", and is not flooded with retries', async () => {
@@ -112,7 +120,7 @@ describe.concurrent('etcd: common bugs of locks', () => {
     await client.close()
 
     // The naive lock returns the same result as when the key is held.
-    expect(await createNaiveLock(downUrl, 'k', 'a', TTL_MS).acquire()).toBe(false)
+    if (SOAK) expect(await createNaiveLock(downUrl, 'k', 'a', TTL_MS).acquire()).toBe(false)
   })
 
   it('a holder that gets no responses stops before another client acquires its key', async () => {
@@ -121,7 +129,7 @@ describe.concurrent('etcd: common bugs of locks', () => {
     const client = createLeases({ store: createStore(url), ttlMs: 3_000 })
     const lease = await client.acquire(key, { waitMs: 30_000 })
     const naiveLock = createNaiveLock(url, key, 'a', 3_000)
-    await naiveLock.acquire()
+    if (SOAK) await naiveLock.acquire()
 
     // The proxy blocks both holders' requests. A rival bypasses it, and retries until the key has expired.
     proxy.hang()
@@ -133,8 +141,10 @@ describe.concurrent('etcd: common bugs of locks', () => {
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
 
     // The naive lock never learns of the loss.
-    await waitUntil('a second naive holder', () => createNaiveLock(server.url, key, 'b', 3_000).acquire())
-    expect(naiveLock.actsAsHolder).toBe(true)
+    if (SOAK) {
+      await waitUntil('a second naive holder', () => createNaiveLock(server.url, key, 'b', 3_000).acquire())
+      expect(naiveLock.actsAsHolder).toBe(true)
+    }
     await client.close({ drainMs: 0 }).catch(() => {})
   })
 
@@ -150,10 +160,12 @@ describe.concurrent('etcd: common bugs of locks', () => {
     expect(longerLabelResult).toMatchObject({ is: 'held', holder: 'node-1' })
 
     // The naive lock takes all three clients for the same holder.
-    const acquireNaively = (holder: string) => createNaiveLock(server.url, key, holder, TTL_MS).acquire()
-    expect(await acquireNaively('node-1')).toBe(true)
-    expect(await acquireNaively('node-1')).toBe(true)
-    expect(await acquireNaively('node-10')).toBe(true)
+    if (SOAK) {
+      const acquireNaively = (holder: string) => createNaiveLock(server.url, key, holder, TTL_MS).acquire()
+      expect(await acquireNaively('node-1')).toBe(true)
+      expect(await acquireNaively('node-1')).toBe(true)
+      expect(await acquireNaively('node-10')).toBe(true)
+    }
   })
 
   it('a lease survives a short outage and a lost response to a renewal', async () => {
@@ -169,7 +181,7 @@ describe.concurrent('etcd: common bugs of locks', () => {
     })
     const lease = await client.acquire(key, { waitMs: 30_000 })
     const naiveLock = createNaiveLock(url, key, 'a', TTL_MS)
-    await naiveLock.acquire()
+    if (SOAK) await naiveLock.acquire()
 
     // Each fault lasts until a renewal has failed. The proxy then heals, long before the TTL expires.
     for (const startFault of [() => proxy.refuse(), () => proxy.swallowReplies()]) {
@@ -177,7 +189,7 @@ describe.concurrent('etcd: common bugs of locks', () => {
       startFault()
       proxy.cut()
       await waitUntil('a failed renewal', () => failedRenewals > failuresBefore)
-      await naiveLock.renew()
+      if (SOAK) await naiveLock.renew()
 
       proxy.heal()
       proxy.cut()
@@ -191,7 +203,7 @@ describe.concurrent('etcd: common bugs of locks', () => {
     }
 
     // The naive lock has given up a lease that it still holds.
-    expect(naiveLock.actsAsHolder).toBe(false)
+    if (SOAK) expect(naiveLock.actsAsHolder).toBe(false)
     await lease.release()
     await client.close()
   })
@@ -209,8 +221,10 @@ describe.concurrent('etcd: common bugs of locks', () => {
     await leases.close()
 
     // The naive lock keeps failing silently.
-    const naiveLock = createNaiveLock(authServer.url, key, 'a', TTL_MS)
-    expect(await naiveLock.acquire()).toBe(false)
-    expect(await naiveLock.acquire()).toBe(false)
+    if (SOAK) {
+      const naiveLock = createNaiveLock(authServer.url, key, 'a', TTL_MS)
+      expect(await naiveLock.acquire()).toBe(false)
+      expect(await naiveLock.acquire()).toBe(false)
+    }
   })
 })

@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // The store on one etcd server with injected faults: lost responses, hung connections, broken watches, and etcd leases
 // (the server's own TTL objects) that disappear. The end of the file covers invalid options.
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
@@ -332,7 +333,9 @@ describe('etcd behind a proxy', () => {
     await client.close()
   })
 
-  it.concurrent('negative control: a naive waiter whose etcd lease has expired acquires without holding a key', async () => {
+  it.concurrent('negative control: a naive waiter whose etcd lease has expired acquires without holding a key', {
+    tags: 'soak-only',
+  }, async () => {
     const name = newKey()
     const holder = await enqueueNaiveWaiter(server.url, name, 120_000)
     expect(await holder.waitUntilFirst()).toBe('acquired')

@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // The store attaches many keys to one etcd lease (the server's own TTL object), so that one keep-alive renews them all.
 // Those keys must still expire, and be released and revoked, independently.
 import { afterAll, assert, beforeAll, describe, expect, it } from 'vitest'
@@ -5,6 +6,7 @@ import { createLeases } from '../../../../src/index.js'
 import type { RenewRequest } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
+import { SOAK } from '../../../runner/soak.js'
 import { EtcdServer, postToGateway } from '../../../servers/etcd.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { createNaiveSharedLease } from './naive.js'
@@ -162,16 +164,16 @@ describe.concurrent('shared etcd leases', () => {
     const keptKey = newKey()
     const startMs = performance.now()
     for (const key of [abandonedKey, keptKey]) await store.acquire(makeRequest(key, 'a'))
-    const naiveLease = await createNaiveSharedLease(server.url, [newKey(), newKey()], TTL_MS)
+    const naiveLease = SOAK ? await createNaiveSharedLease(server.url, [newKey(), newKey()], TTL_MS) : undefined
 
     await renewUntil('the abandoned key to expire', store, makeRequest(keptKey, 'a'), async () => {
-      await naiveLease.renew()
+      await naiveLease?.renew()
       return (await readEtcdLeaseId(abandonedKey)) === undefined
     })
 
     expect(performance.now() - startMs).toBeGreaterThan(TTL_MS)
     // Negative control: a naively shared etcd lease keeps all its keys for as long as it is renewed.
-    expect(await naiveLease.countRemainingKeys()).toBe(2)
+    if (naiveLease) expect(await naiveLease.countRemainingKeys()).toBe(2)
     await store.close()
   })
 

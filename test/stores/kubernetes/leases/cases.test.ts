@@ -1,8 +1,10 @@
+// @module-tag soak/mutants
 // Common faults of leader election on Kubernetes, on a real API server. Most tests first show that Holdfast handles the
 // fault, and then, as a negative control, that a naive elector does not.
 import { afterAll, beforeAll, expect, it, vi } from 'vitest'
 import { createLeases, type LeaseEvent, type Leases } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
+import { SOAK } from '../../../runner/soak.js'
 import { KubernetesServer } from '../../../servers/kubernetes.js'
 import { type KubernetesNamespace, ROLE_VERBS } from '../../../servers/kubernetes-namespace.js'
 import { KubernetesProxy } from '../../../servers/kubernetes-proxy.js'
@@ -96,9 +98,11 @@ it.concurrent(
       )
 
     // The naive elector rounds down, which allows two holders for half a second.
-    const naiveKey = uniqueKey()
-    await new NaiveElector(api, naiveKey, 'naive', { ttlMs: 1_500 }).tryAcquireOrRenew()
-    expect((await readSpec(naiveKey))?.leaseDurationSeconds).toBe(1)
+    if (SOAK) {
+      const naiveKey = uniqueKey()
+      await new NaiveElector(api, naiveKey, 'naive', { ttlMs: 1_500 }).tryAcquireOrRenew()
+      expect((await readSpec(naiveKey))?.leaseDurationSeconds).toBe(1)
+    }
   }),
 )
 
@@ -120,11 +124,13 @@ it.concurrent(
     proxy.heal()
 
     // The naive elector starts a renewal before the last one has finished, and loses the conflict with itself.
-    const naive = new NaiveElector(api, uniqueKey(), 'naive', { onError: 'step down' })
-    await naive.tryAcquireOrRenew()
-    proxy.injectFault({ verb: 'update', is: 'slow', ms: 350, times: 2 })
-    await Promise.all([naive.tryAcquireOrRenew(), naive.tryAcquireOrRenew()])
-    expect(naive.losses).toBe(1)
+    if (SOAK) {
+      const naive = new NaiveElector(api, uniqueKey(), 'naive', { onError: 'step down' })
+      await naive.tryAcquireOrRenew()
+      proxy.injectFault({ verb: 'update', is: 'slow', ms: 350, times: 2 })
+      await Promise.all([naive.tryAcquireOrRenew(), naive.tryAcquireOrRenew()])
+      expect(naive.losses).toBe(1)
+    }
   }),
 )
 
@@ -151,10 +157,12 @@ it.concurrent(
     expect(requestsPerWaiter).toBeLessThan(40)
 
     // The naive elector has no backoff, and sends a request whenever it is called.
-    const requestsBeforeNaive = proxy.requests.length
-    const naive = new NaiveElector(api, key, 'naive')
-    for (let attempt = 0; attempt < 20; attempt++) await naive.tryAcquireOrRenew()
-    expect(proxy.requests.length - requestsBeforeNaive).toBeGreaterThanOrEqual(20)
+    if (SOAK) {
+      const requestsBeforeNaive = proxy.requests.length
+      const naive = new NaiveElector(api, key, 'naive')
+      for (let attempt = 0; attempt < 20; attempt++) await naive.tryAcquireOrRenew()
+      expect(proxy.requests.length - requestsBeforeNaive).toBeGreaterThanOrEqual(20)
+    }
   }),
 )
 
@@ -215,14 +223,16 @@ it.concurrent(
     expect((await waiting).held).toBe(true)
 
     // The naive elector ignores its failed renewals, so the key has two holders indefinitely.
-    const naiveKey = uniqueKey()
-    const naive = new NaiveElector(firstPod.api, naiveKey, 'naive', { ttlMs: 1_000 })
-    await naive.tryAcquireOrRenew()
-    proxy.revokedTokens.add(firstPod.token)
-    const takenOverLease = await secondPod.createClient().acquire(naiveKey, { waitMs: 20_000 })
-    await naive.tryAcquireOrRenew()
-    expect(naive.isLeader).toBe(true)
-    expect(takenOverLease.held).toBe(true)
+    if (SOAK) {
+      const naiveKey = uniqueKey()
+      const naive = new NaiveElector(firstPod.api, naiveKey, 'naive', { ttlMs: 1_000 })
+      await naive.tryAcquireOrRenew()
+      proxy.revokedTokens.add(firstPod.token)
+      const takenOverLease = await secondPod.createClient().acquire(naiveKey, { waitMs: 20_000 })
+      await naive.tryAcquireOrRenew()
+      expect(naive.isLeader).toBe(true)
+      expect(takenOverLease.held).toBe(true)
+    }
   }),
 )
 
@@ -234,7 +244,7 @@ it.concurrent(
     // The pause that the 429 asks for exceeds the timeout, so one renewal fails.
     const lease = await createClient({ renewEveryMs: 500, callTimeoutMs: 3_000 }).acquire(key)
     const naive = new NaiveElector(api, uniqueKey(), 'naive', { onError: 'step down' })
-    await naive.tryAcquireOrRenew()
+    if (SOAK) await naive.tryAcquireOrRenew()
     const waitForNextRenewal = () => {
       const eventsBefore = events.length
       return waitUntil('the next renewal', () => events.slice(eventsBefore).some(({ type }) => type === 'renewed'))
@@ -259,10 +269,12 @@ it.concurrent(
     await lease.release()
 
     // The naive elector steps down at its first error.
-    expect(naive.isLeader).toBe(true)
-    proxy.injectFault({ verb: 'update', is: 'refuse', refusal: { code: 503 } })
-    await naive.tryAcquireOrRenew()
-    expect(naive.isLeader).toBe(false)
+    if (SOAK) {
+      expect(naive.isLeader).toBe(true)
+      proxy.injectFault({ verb: 'update', is: 'refuse', refusal: { code: 503 } })
+      await naive.tryAcquireOrRenew()
+      expect(naive.isLeader).toBe(false)
+    }
   }),
 )
 
@@ -285,10 +297,12 @@ it.concurrent(
     await lease.release()
 
     // The naive elector does not read the Lease back, so it steps down although it is still the holder.
-    const naive = new NaiveElector(api, uniqueKey(), 'naive', { onError: 'step down' })
-    await naive.tryAcquireOrRenew()
-    proxy.injectFault({ verb: 'update', is: 'applied' })
-    expect(await naive.tryAcquireOrRenew()).toBe(false)
+    if (SOAK) {
+      const naive = new NaiveElector(api, uniqueKey(), 'naive', { onError: 'step down' })
+      await naive.tryAcquireOrRenew()
+      proxy.injectFault({ verb: 'update', is: 'applied' })
+      expect(await naive.tryAcquireOrRenew()).toBe(false)
+    }
   }),
 )
 
@@ -333,9 +347,11 @@ it.concurrent.each(PERMANENT_ERRORS)(
       await expect(waitInNewPod(uniqueKey())).rejects.toThrow(expectedMessage)
 
       // The naive elector stays a follower, and reports none of its errors.
-      const naive = new NaiveElector(api, uniqueKey(), 'naive')
-      for (let attempt = 0; attempt < 5; attempt++) expect(await naive.tryAcquireOrRenew()).toBe(false)
-      expect(naive.errors).toBe(5)
+      if (SOAK) {
+        const naive = new NaiveElector(api, uniqueKey(), 'naive')
+        for (let attempt = 0; attempt < 5; attempt++) expect(await naive.tryAcquireOrRenew()).toBe(false)
+        expect(naive.errors).toBe(5)
+      }
     })(),
 )
 
@@ -407,7 +423,7 @@ it.concurrent(
     expect(lease.held).toBe(true)
 
     // The naive elector trusts `renewTime`, and becomes a second holder.
-    expect(await new NaiveElector(api, key, 'naive').tryAcquireOrRenew()).toBe(true)
+    if (SOAK) expect(await new NaiveElector(api, key, 'naive').tryAcquireOrRenew()).toBe(true)
   }),
 )
 

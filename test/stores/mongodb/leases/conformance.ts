@@ -2,17 +2,11 @@
 // pruning a shared collection would delete the keys of other cases.
 import { beforeAll, describe } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
-import type { ConformanceCase } from '../../../../src/testing/index.js'
 import { realSleep } from '../../../servers/waiting.js'
 import { defineServerConformanceTests } from '../../../testing/conformance/on-server.js'
-import { extendedConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { MAX_CONCURRENCY, type MongodbFixture } from '../harness.js'
 
-export function defineConformanceTests(
-  name: string,
-  fixture: MongodbFixture,
-  cases: readonly ConformanceCase[] = extendedConformance,
-): void {
+export function defineConformanceTests(name: string, fixture: MongodbFixture): void {
   describe('mongodb', () => {
     const freeCollections = Array.from({ length: MAX_CONCURRENCY }, (_, n) => `case_${n}`)
     beforeAll(async () => {
@@ -22,7 +16,6 @@ export function defineConformanceTests(
 
     defineServerConformanceTests({
       name,
-      cases,
       doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one TTL.
       create() {
         const collection = freeCollections.pop()

@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // Common faults of locks on NATS. Each test shows that Holdfast handles the fault, and, as a negative control, that a
 // naive elector does not.
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -7,6 +8,7 @@ import { connect } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases, type LeaseEvent, type Leases } from '../../../../src/index.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
+import { SOAK } from '../../../runner/soak.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { countRequests, NatsFixture } from '../harness.js'
@@ -53,12 +55,12 @@ describe.concurrent('network faults', () => {
     // Both writes are applied, but neither client gets a response.
     proxy.swallowReplies()
     const acquireError = proxiedClient.acquire('k', { waitMs: 0 }).catch((error) => error)
-    const naiveAttempt = naive.tryAcquireOrRenew()
+    const naiveAttempt = SOAK && naive.tryAcquireOrRenew()
     const directNaiveBucket = await fixture.createBucket(naiveBucketName)
     await waitUntil('the grant', async () => (await directStore.inspect('k'))?.state === 'held')
-    await waitUntil("the naive elector's write", () => directNaiveBucket.get('k'))
+    if (SOAK) await waitUntil("the naive elector's write", () => directNaiveBucket.get('k'))
     expect(await acquireError).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' })
-    expect(await naiveAttempt).toBe(false)
+    if (SOAK) expect(await naiveAttempt).toBe(false)
 
     // Once it has reconnected, the first client withdraws its claim.
     proxy.heal()
@@ -68,9 +70,11 @@ describe.concurrent('network faults', () => {
     await nextLease.release()
 
     // The naive elector holds the key without knowing it, and blocks all clients forever.
-    expect(await naive.tryAcquireOrRenew()).toBe(false)
-    expect(await createNaiveElector(directNaiveBucket, 'b', TTL_MS).tryAcquireOrRenew()).toBe(false)
-    expect((await directNaiveBucket.get('k'))?.string()).toBe('a')
+    if (SOAK) {
+      expect(await naive.tryAcquireOrRenew()).toBe(false)
+      expect(await createNaiveElector(directNaiveBucket, 'b', TTL_MS).tryAcquireOrRenew()).toBe(false)
+      expect((await directNaiveBucket.get('k'))?.string()).toBe('a')
+    }
   })
 
   it('renewals that take longer than their interval never overlap, fail or lose the lease', async () => {
@@ -79,7 +83,7 @@ describe.concurrent('network faults', () => {
     const { leases, countEvents } = createClient(natsStore(kv), { renewEveryMs: 100, callTimeoutMs: 30_000 })
     const lease = await leases.acquire('k')
     const naive = createNaiveElector(await fixture.createBucket(uniqueBucketName()), 'naive', TTL_MS)
-    await naive.tryAcquireOrRenew()
+    if (SOAK) await naive.tryAcquireOrRenew()
 
     // The proxy delays each response by 350 ms, so further renewals become due while one is still in flight.
     proxy.slow(350, 'toClient')
@@ -94,8 +98,10 @@ describe.concurrent('network faults', () => {
     await lease.release()
 
     // The naive elector starts a renewal before the last one has finished, and loses the conflict with itself.
-    await Promise.all([naive.tryAcquireOrRenew(), naive.tryAcquireOrRenew()])
-    expect(naive.losses).toBe(1)
+    if (SOAK) {
+      await Promise.all([naive.tryAcquireOrRenew(), naive.tryAcquireOrRenew()])
+      expect(naive.losses).toBe(1)
+    }
   })
 
   it('a lease survives a short outage and a lost response to a renewal', async () => {
@@ -108,7 +114,7 @@ describe.concurrent('network faults', () => {
     const proxiedNaiveBucket = await fixture.createBucket(naiveBucketName, {}, proxy.port)
     const naive = createNaiveElector(proxiedNaiveBucket, 'naive', NAIVE_TIMEOUT_MS)
     const directNaiveBucket = await fixture.createBucket(naiveBucketName)
-    await waitUntil('the naive elector to lead', () => naive.tryAcquireOrRenew())
+    if (SOAK) await waitUntil('the naive elector to lead', () => naive.tryAcquireOrRenew())
 
     for (const startFault of [() => proxy.hang(), () => proxy.refuse(), () => proxy.swallowReplies()]) {
       const failuresBefore = countEvents('renewal-failed')
@@ -128,10 +134,12 @@ describe.concurrent('network faults', () => {
     await lease.release()
 
     // The naive elector stepped down at its first error, and cannot lead again although the key still names it.
-    expect(naive.isLeader).toBe(false)
-    expect(naive.losses).toBe(1)
-    expect(await naive.tryAcquireOrRenew()).toBe(false)
-    expect((await directNaiveBucket.get('k'))?.string()).toBe('naive')
+    if (SOAK) {
+      expect(naive.isLeader).toBe(false)
+      expect(naive.losses).toBe(1)
+      expect(await naive.tryAcquireOrRenew()).toBe(false)
+      expect((await directNaiveBucket.get('k'))?.string()).toBe('naive')
+    }
   })
 })
 
@@ -179,9 +187,11 @@ it('while JetStream is disabled, waiters back off and fail with STORE_ERROR, and
     })
 
     // The naive elector has no backoff, and returns the same result as if another client held the key.
-    const naiveResults: boolean[] = []
-    for (let attempt = 0; attempt < 50; attempt++) naiveResults.push(await naive.tryAcquireOrRenew())
-    expect(naiveResults).toEqual(naiveResults.map(() => false))
+    if (SOAK) {
+      const naiveResults: boolean[] = []
+      for (let attempt = 0; attempt < 50; attempt++) naiveResults.push(await naive.tryAcquireOrRenew())
+      expect(naiveResults).toEqual(naiveResults.map(() => false))
+    }
 
     await restartWithConfig(originalConfig)
     const renewalsBefore = holder.countEvents('renewed')
@@ -219,8 +229,10 @@ it('a missing permission or a closed connection ends an unlimited wait with a pe
     })
 
     // The naive elector stays a follower forever, and reports nothing.
-    const naive = createNaiveElector(bucket, 'naive', TTL_MS)
-    for (let attempt = 0; attempt < 5; attempt++) expect(await naive.tryAcquireOrRenew()).toBe(false)
+    if (SOAK) {
+      const naive = createNaiveElector(bucket, 'naive', TTL_MS)
+      for (let attempt = 0; attempt < 5; attempt++) expect(await naive.tryAcquireOrRenew()).toBe(false)
+    }
 
     await readerConnection.close()
     await expect(leases.acquire('k', { waitMs: Number.POSITIVE_INFINITY })).rejects.toMatchObject({ permanent: true })

@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // Faults of NATS and its network: lost responses, a server that hangs or restarts, and holders that die. Some tests
 // also run a naive lock, as a negative control.
 
@@ -7,6 +8,7 @@ import { createLeases, type Leases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type NatsKv, natsStore } from '../../../../src/stores/nats/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
+import { SOAK } from '../../../runner/soak.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { countRequests, NatsFixture } from '../harness.js'
 import { createNaiveLock } from './naive.js'
@@ -194,7 +196,7 @@ describe('network faults', () => {
     const waiter = createClient(await fixture.createStore(bucketName))
     const naiveBucket = await fixture.createBucket(uniqueBucketName(), {}, proxy.port)
     const naive = createNaiveLock(naiveBucket, 'a', SHORT_TTL_MS, () => Date.now())
-    await naive.acquire()
+    if (SOAK) await naive.acquire()
     const firstLease = await holder.acquire('k')
     let abortedAtMs = 0
     firstLease.signal.addEventListener('abort', () => {
@@ -211,7 +213,7 @@ describe('network faults', () => {
     expect(abortedAtMs).toBeLessThan(takenOverAtMs)
     expect(firstLease.held).toBe(false)
     expect(secondLease.token).toBeGreaterThan(firstLease.token)
-    expect(naive.actsAsHolder).toBe(true) // The naive lock never notices its expiry.
+    if (SOAK) expect(naive.actsAsHolder).toBe(true) // The naive lock never notices its expiry.
 
     proxy.cut()
     proxy.heal()
@@ -332,9 +334,11 @@ describe('holders', () => {
     expect((result as { remainingMs: number }).remainingMs).toBeGreaterThanOrEqual(LONG_TTL_MS)
 
     // A lock that trusts the writer's clock takes the key from a live holder whose clock is behind.
-    const naiveBucket = await fixture.createBucket(uniqueBucketName())
-    await createNaiveLock(naiveBucket, 'a', SHORT_TTL_MS, () => Date.now() - 60_000).acquire()
-    expect(await createNaiveLock(naiveBucket, 'b', SHORT_TTL_MS, () => Date.now()).acquire()).toBe(true)
+    if (SOAK) {
+      const naiveBucket = await fixture.createBucket(uniqueBucketName())
+      await createNaiveLock(naiveBucket, 'a', SHORT_TTL_MS, () => Date.now() - 60_000).acquire()
+      expect(await createNaiveLock(naiveBucket, 'b', SHORT_TTL_MS, () => Date.now()).acquire()).toBe(true)
+    }
   })
 
   it("a waiter acquires after a dead holder's TTL, although NATS sends no message about the expiry (G8)", async () => {
@@ -357,10 +361,12 @@ describe('holders', () => {
     expect(await secondStore.acquire(makeWorkerRequest())).toMatchObject({ is: 'held', holder: 'worker' })
 
     // The naive lock identifies its holder by name, so it admits both.
-    const naiveBucket = await fixture.createBucket(uniqueBucketName())
-    const createNaiveWorker = () => createNaiveLock(naiveBucket, 'worker', 60_000, () => Date.now())
-    expect(await createNaiveWorker().acquire()).toBe(true)
-    expect(await createNaiveWorker().acquire()).toBe(true)
+    if (SOAK) {
+      const naiveBucket = await fixture.createBucket(uniqueBucketName())
+      const createNaiveWorker = () => createNaiveLock(naiveBucket, 'worker', 60_000, () => Date.now())
+      expect(await createNaiveWorker().acquire()).toBe(true)
+      expect(await createNaiveWorker().acquire()).toBe(true)
+    }
   })
 
   it('exactly one of many concurrent clients acquires a free key', async () => {
@@ -373,11 +379,13 @@ describe('holders', () => {
     expect(results.filter(({ is }) => is === 'granted')).toHaveLength(1)
 
     // The naive lock reads and then writes, so it admits several.
-    const naiveBucket = await fixture.createBucket(uniqueBucketName())
-    const naiveResults = await Promise.all(
-      Array.from({ length: 8 }, (_, i) => createNaiveLock(naiveBucket, `n${i}`, 60_000, () => Date.now()).acquire()),
-    )
-    expect(naiveResults.filter((isGranted) => isGranted).length).toBeGreaterThan(1)
+    if (SOAK) {
+      const naiveBucket = await fixture.createBucket(uniqueBucketName())
+      const naiveResults = await Promise.all(
+        Array.from({ length: 8 }, (_, i) => createNaiveLock(naiveBucket, `n${i}`, 60_000, () => Date.now()).acquire()),
+      )
+      expect(naiveResults.filter((isGranted) => isGranted).length).toBeGreaterThan(1)
+    }
   })
 
   it('the marker that a delete or a purge leaves does not block the key', async () => {

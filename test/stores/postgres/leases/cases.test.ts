@@ -1,9 +1,11 @@
+// @module-tag soak/mutants
 // Keys and claims that break typical hand-written Postgres locks. A test first checks Holdfast, and then, as a negative
 // control, shows how such a lock fails.
 import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import { postgresFence } from '../../../../src/stores/postgres/index.js'
+import { SOAK } from '../../../runner/soak.js'
 import { freePort } from '../../../servers/ports.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { expireLease } from '../../shared/sql/timing.js'
@@ -45,14 +47,18 @@ describe('keys', () => {
     }
 
     // The naive lock accepts an empty key, fails with raw driver errors, and ignores a trailing space.
-    const naive = new NaiveRowLock(fixture.createPool())
-    expect(await naive.acquire('', 'a', 60_000)).toBe(true)
-    expect(await captureError(naive.acquire('x'.repeat(65), 'a', 60_000))).toMatchObject({
-      code: STRING_DATA_RIGHT_TRUNCATION,
-    })
-    expect(await captureError(naive.acquire('a\0b', 'a', 60_000))).toMatchObject({ code: CHARACTER_NOT_IN_REPERTOIRE })
-    expect(await naive.acquire('a b', 'a', 60_000)).toBe(true)
-    expect(await naive.acquire('a b ', 'b', 60_000)).toBe(false)
+    if (SOAK) {
+      const naive = new NaiveRowLock(fixture.createPool())
+      expect(await naive.acquire('', 'a', 60_000)).toBe(true)
+      expect(await captureError(naive.acquire('x'.repeat(65), 'a', 60_000))).toMatchObject({
+        code: STRING_DATA_RIGHT_TRUNCATION,
+      })
+      expect(await captureError(naive.acquire('a\0b', 'a', 60_000))).toMatchObject({
+        code: CHARACTER_NOT_IN_REPERTOIRE,
+      })
+      expect(await naive.acquire('a b', 'a', 60_000)).toBe(true)
+      expect(await naive.acquire('a b ', 'b', 60_000)).toBe(false)
+    }
   })
 
   it("a key is not blocked by a key with the same 32-bit hash, or by the application's advisory lock", async () => {
@@ -64,16 +70,18 @@ describe('keys', () => {
     expect(firstKey).not.toBe(secondKey)
     await Promise.all([firstKey, secondKey].map((key) => acquireOrThrow(fixture.createStore(), key, 'a')))
 
-    const firstNaive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
-    const secondNaive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
-    expect(await firstNaive.acquire(firstKey)).toBe(true)
-    expect(await secondNaive.acquire(secondKey)).toBe(false)
-    await firstNaive.release(firstKey)
+    if (SOAK) {
+      const firstNaive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
+      const secondNaive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
+      expect(await firstNaive.acquire(firstKey)).toBe(true)
+      expect(await secondNaive.acquire(secondKey)).toBe(false)
+      await firstNaive.release(firstKey)
+    }
 
     // The application happens to use the number that the naive lock derives from `report`.
     const application = fixture.createPool({ max: 1 })
     await application.query("select pg_advisory_lock(hashtext('report'))")
-    expect(await firstNaive.acquire('report')).toBe(false)
+    if (SOAK) expect(await new NaiveSessionLock(fixture.createPool({ max: 1 })).acquire('report')).toBe(false)
     await acquireOrThrow(fixture.createStore(), 'report', 'a')
     await application.query('select pg_advisory_unlock_all()')
   })
@@ -120,10 +128,12 @@ describe('claims', () => {
     await write('second', secondToken)
     expect(await captureError(write('first', firstToken))).toMatchObject({ code: 'STALE_TOKEN', admitted: secondToken })
 
-    const naive = new NaiveRowLock(fixture.createPool())
-    expect(await naive.acquire(key, holder, 60_000)).toBe(true)
-    expect(await naive.acquire(key, holder, 60_000)).toBe(true) // two holders at once
-    expect(await naive.release(key, holder)).toBe(true) // frees the lock of both
+    if (SOAK) {
+      const naive = new NaiveRowLock(fixture.createPool())
+      expect(await naive.acquire(key, holder, 60_000)).toBe(true)
+      expect(await naive.acquire(key, holder, 60_000)).toBe(true) // two holders at once
+      expect(await naive.release(key, holder)).toBe(true) // frees the lock of both
+    }
   })
 
   it('only one of two acquires through the same connection is granted, and one release frees the key', async () => {
@@ -136,12 +146,14 @@ describe('claims', () => {
     expect((await store.inspect(key))?.state).toBe('free')
 
     // Advisory locks are reentrant within a session, so both callers get the lock, and it needs two releases.
-    const naive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
-    expect(await naive.acquire(key)).toBe(true)
-    expect(await naive.acquire(key)).toBe(true)
-    expect(await naive.release(key)).toBe(true)
-    expect(await readAdvisoryLocks()).toHaveLength(1)
-    expect(await naive.release(key)).toBe(true)
+    if (SOAK) {
+      const naive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
+      expect(await naive.acquire(key)).toBe(true)
+      expect(await naive.acquire(key)).toBe(true)
+      expect(await naive.release(key)).toBe(true)
+      expect(await readAdvisoryLocks()).toHaveLength(1)
+      expect(await naive.release(key)).toBe(true)
+    }
   })
 
   it('an acquire that timed out leaves neither a lease nor a checked-out connection behind', async () => {
@@ -166,11 +178,13 @@ describe('claims', () => {
     await waitUntil('a grant long before the TTL expires', () => acquireOrThrow(nextStore, key, 'next').catch(() => 0))
 
     // The naive lock's statement keeps waiting after the caller has given up, and then gets the lock.
-    const naive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
-    await blocker.query('select pg_advisory_lock(hashtext($1))', [key])
-    expect(await naive.acquire(key, 200)).toBe(false)
-    await blocker.query('select pg_advisory_unlock(hashtext($1))', [key])
-    await waitUntil('the orphaned lock', async () => (await readAdvisoryLocks()).length === 1)
-    expect(await new NaiveSessionLock(fixture.createPool({ max: 1 })).acquire(key)).toBe(false)
+    if (SOAK) {
+      const naive = new NaiveSessionLock(fixture.createPool({ max: 1 }))
+      await blocker.query('select pg_advisory_lock(hashtext($1))', [key])
+      expect(await naive.acquire(key, 200)).toBe(false)
+      await blocker.query('select pg_advisory_unlock(hashtext($1))', [key])
+      await waitUntil('the orphaned lock', async () => (await readAdvisoryLocks()).length === 1)
+      expect(await new NaiveSessionLock(fixture.createPool({ max: 1 })).acquire(key)).toBe(false)
+    }
   })
 })

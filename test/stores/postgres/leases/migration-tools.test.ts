@@ -1,4 +1,5 @@
 // @module-tag soak/topologies
+// @module-tag soak-only
 // The migration tools of ORMs may drop tables that they do not know. These tests run the real tools, and check that the
 // settings in the guides protect Holdfast's tables.
 import pg from 'pg'
@@ -42,12 +43,8 @@ async function survivesTool(tool: MigrationTool, schema: string, settings = {}):
   return (await pool.query(`select from ${schema}.holdfast_lease where key = 'report'`)).rowCount === 1
 }
 
-/** Each tool takes seconds to start. Outside the soak, a command of the same ORM that does more stands in for these. */
-const ONLY_IN_SOAK: MigrationTool[] = ['prisma db push', 'synchronize of TypeORM']
-
-it.each(MIGRATION_TOOLS.filter((tool) => process.env.HOLDFAST_SOAK === '1' || !ONLY_IN_SOAK.includes(tool)))(
-  "%s leaves Holdfast's tables alone if they have their own schema",
-  async (tool) => expect(await survivesTool(tool, 'holdfast')).toBe(true),
+it.each(MIGRATION_TOOLS)("%s leaves Holdfast's tables alone if they have their own schema", async (tool) =>
+  expect(await survivesTool(tool, 'holdfast')).toBe(true),
 )
 
 it("with tablesFilter, drizzle-kit push leaves Holdfast's tables in the public schema alone", async () => {

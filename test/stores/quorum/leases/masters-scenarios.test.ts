@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // Failure scenarios on real Redis masters. The quorum must pass each. A naive quorum with the matching flaw must fail
 // it, which shows that the scenario can detect that flaw.
 import { describe, expect, it, vi } from 'vitest'
@@ -169,12 +170,13 @@ const scenarios: Scenario[] = [
 
 for (const { title, flaw, restartsMasters = false, run } of scenarios) {
   const options = { concurrent: !restartsMasters }
+  const inSoak = { ...options, tags: 'soak-only' }
 
   it(`on real masters, ${title}`, options, () => run(quorumStore))
 
-  it(`a naive quorum without flaws passes: ${title}`, options, () => run(createNaiveQuorumFactory(NO_FLAWS)))
+  it(`a naive quorum without flaws passes: ${title}`, inSoak, () => run(createNaiveQuorumFactory(NO_FLAWS)))
 
-  it(`a naive quorum that ${flaw} fails: ${title}`, options, async ({ expect }) => {
+  it(`a naive quorum that ${flaw} fails: ${title}`, inSoak, async ({ expect }) => {
     await expect(run(createNaiveQuorumFactory({ ...NO_FLAWS, ...KNOWN_FLAWS[flaw] }))).rejects.toThrow()
   })
 }

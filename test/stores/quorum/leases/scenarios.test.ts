@@ -1,7 +1,8 @@
 // @module-tag unit
+// @module-tag soak/mutants
 // Runs the failure scenarios with the real quorum, which must pass them all. Naive quorums with known flaws must fail
 // some of them, which shows that the scenarios can detect those flaws.
-import { describe, expect, it } from 'vitest'
+import { beforeAll, describe, expect, it } from 'vitest'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { createNaiveQuorumFactory, KNOWN_FLAWS, NO_FLAWS } from './naive.js'
 import { type Scenario, scenarios } from './scenarios.js'
@@ -12,14 +13,16 @@ describe('a quorum', () => {
   for (const [id, { title, run }] of scenarioEntries) it(`${id}: ${title}`, () => run(quorumStore))
 })
 
-describe('naive quorums', async () => {
+describe('naive quorums', { tags: 'soak-only' }, () => {
   const failedIdsByFlaw = new Map<string, string[]>()
-  for (const [flawName, flaws] of [['no flaw', {}] as const, ...Object.entries(KNOWN_FLAWS)]) {
-    const failedIds: string[] = []
-    for (const [id, scenario] of scenarioEntries)
-      await scenario.run(createNaiveQuorumFactory({ ...NO_FLAWS, ...flaws })).catch(() => failedIds.push(id))
-    failedIdsByFlaw.set(flawName, failedIds)
-  }
+  beforeAll(async () => {
+    for (const [flawName, flaws] of [['no flaw', {}] as const, ...Object.entries(KNOWN_FLAWS)]) {
+      const failedIds: string[] = []
+      for (const [id, scenario] of scenarioEntries)
+        await scenario.run(createNaiveQuorumFactory({ ...NO_FLAWS, ...flaws })).catch(() => failedIds.push(id))
+      failedIdsByFlaw.set(flawName, failedIds)
+    }
+  })
 
   it('each naive quorum fails the scenarios of its flaw', () => {
     console.log([...failedIdsByFlaw].map(([flawName, failedIds]) => `${flawName}: ${failedIds.join(', ')}`).join('\n'))

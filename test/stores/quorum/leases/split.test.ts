@@ -1,4 +1,5 @@
 // @module-tag unit
+// @module-tag soak/mutants
 // Clients that acquire at the same moment and split the vote, in virtual time. In every round, each client gets the
 // votes of its nearest nodes first, so all but one have to withdraw. Every client must still get the key soon.
 import { describe, expect, it } from 'vitest'
@@ -81,7 +82,9 @@ describe('an even split of four nodes', () => {
     expect(latestGrantMs).toBeLessThan(8 * Math.max(...farDelaysMs) + 2 * WORK_MS)
   })
 
-  it('a naive quorum, which has only random retries to break a tie, can take more than five seconds', async () => {
+  it('a naive quorum, which has only random retries to break a tie, can take more than five seconds', {
+    tags: 'soak-only',
+  }, async () => {
     const split = { nodeCount: 4, nearNodes: HALVES, farDelaysMs: [100, 100] }
 
     expect(await measureLatestGrantMs(split, createNaiveQuorumFactory(NO_FLAWS))).toBeGreaterThan(5_000)

@@ -1,3 +1,4 @@
+// @module-tag soak/mutants
 // Runs the known pitfalls of Redis locks on real servers. Holdfast must pass each case, with ioredis and node-redis. A
 // naive lock must fail it, which proves that the case really provokes its pitfall.
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
@@ -19,7 +20,7 @@ describe('on one server', () => {
       CaseFixture.runCase(testCase, library),
     )
 
-    it.concurrent(`a naive lock fails: ${testCase.title}`, async ({ expect }) => {
+    it.concurrent(`a naive lock fails: ${testCase.title}`, { tags: 'soak-only' }, async ({ expect }) => {
       await expect(CaseFixture.runCase(testCase, naiveLibrary)).rejects.toThrow(testCase.naiveError)
     })
   }
@@ -44,7 +45,7 @@ describe('in a Cluster', () => {
   for (const testCase of clusterCases) {
     it.each(holdfastLibraries)(`${testCase.title}: $name`, (library) => runClusterCase(testCase, library))
 
-    it(`a naive lock fails: ${testCase.title}`, async () => {
+    it(`a naive lock fails: ${testCase.title}`, { tags: 'soak-only' }, async () => {
       await expect(runClusterCase(testCase, naiveLibrary)).rejects.toThrow(testCase.naiveError)
     })
   }
