@@ -2,6 +2,8 @@
 // table to which caches move those records (see cache/follow/sql-log.ts). An UPDATE is recorded as
 // `["users", {old row}, {new row}]`.
 //
+// test/stores/mysql/rendered/changes.sql has the rendered SQL.
+//
 // A trigger names each column that it records, so it becomes outdated when the table's columns change. To reveal that,
 // the trigger's name contains a hash of the columns.
 //

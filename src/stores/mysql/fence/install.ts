@@ -1,5 +1,7 @@
 // Creates the fence's table if it is missing. If the table existed before, its fencing tokens are lost, so this warns.
 // The table's marker is an empty procedure that outlives a dropped table.
+//
+// test/stores/mysql/rendered/fence.sql has the rendered SQL.
 import { systemClock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import { awaitRestore } from '../../shared/sql/restore.js'

@@ -1,6 +1,8 @@
 // The statements with which the fence checks a fencing token, in the order in which check.ts sends them. Most checks
 // end after a fast path. The others attempt the locks, wait until an attempt succeeds, and then compare the tokens.
 //
+// test/stores/postgres/rendered/fence-statements.sql has the rendered SQL.
+//
 // Besides the resource's row and advisory lock, a check uses marks, which show its token to other sessions, and a
 // token's gate, which a new holder closes to keep the old holder out. locks-sql.ts explains these locks, and
 // docs/internals/postgres-fence.md traces a takeover.

@@ -1,5 +1,7 @@
 // The Lua scripts of the cache. `CacheBackend` in cache/backend/contract.ts specifies each operation.
 //
+// test/stores/redis/rendered/cache has each script as the server receives it.
+//
 // To review them, read lua/layout.ts for the stored keys, and then the file of an operation.
 import { buildScript, type Script } from '../driver/script.js'
 import { withConstantsInlined } from '../leases/lua/render.js'

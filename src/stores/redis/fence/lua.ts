@@ -2,6 +2,8 @@
 // application's script is wrapped in two layers: `RUN_ONCE` filters out resent commands, and calls `CHECK_TOKEN`, which
 // calls the script.
 //
+// test/stores/redis/rendered/fence has each script as the server receives it.
+//
 // The fence stores three kinds of strings. Processes of other versions share them, so their layouts must not change:
 //
 //   token key    +-------+---+-------+    One for each resource, without a TTL. It has the highest admitted token in
