@@ -50,7 +50,7 @@ it('no unit test starts a process, or loads a package of test/clients', () => {
 })
 
 it('no test that shares its process changes or measures that process', () => {
-  const sharing = files.filter((file) => projectOf(file) === 'unit')
+  const sharing = files.filter((file) => projectOf(file) === 'unit' && !loads(file, STARTS_PROCESS))
 
   expect(sharing.filter((file) => loads(file, GLOBAL_STATE)).map(adviseTag('isolated'))).toEqual([])
 })

@@ -1,3 +1,4 @@
+// @module-tag unit
 // The store needs a pool of its own, so it rejects an ORM and says what to pass instead.
 import knex from 'knex'
 import { expect, it } from 'vitest'
