@@ -8,6 +8,7 @@ import type { UnownedPartition } from '../health/status.js'
 import {
   buildRecordThatFits,
   entriesWithTimestamp,
+  fitsInMeta,
   stringOrUndefined,
   timestampOrUndefined,
 } from '../health/stored-text.js'
@@ -16,6 +17,9 @@ import {
 const STREAK_GAP_MS_MAX = 180_000
 /** A term of this length ends a streak, even if it then fails. */
 const SERVED_TERM_MS_MIN = BACKOFF_MS_MAX
+const FAILED_TERMS_MAX = 100
+
+type FailedTerm = readonly [partition: number, token: number]
 
 type FailureStreak = {
   readonly partition: number
@@ -35,20 +39,34 @@ export type FailuresRecord = {
   readonly failing: readonly FailureStreak[]
   /** The end of the last term that did not fail within its first minute. */
   readonly servedUntil: number
+  /** The latest terms that failed, newest first. An owner that fails releases its lease like any other. */
+  readonly failedTerms?: readonly FailedTerm[]
 }
 
 export function parseFailuresRecord(storedValue: Json): FailuresRecord | undefined {
-  const { of, failing, servedUntil } = Object(storedValue) as FailuresRecord
+  const { of, failing, servedUntil, failedTerms } = Object(storedValue) as FailuresRecord
   if (of !== 'partitions') return undefined
   return {
     of,
     failing: entriesWithTimestamp<FailureStreak>(failing, 'sinceAt'),
     servedUntil: timestampOrUndefined(servedUntil) ?? 0,
+    ...(Array.isArray(failedTerms) && { failedTerms: failedTerms.filter(Array.isArray) as unknown as FailedTerm[] }),
   }
 }
 
 export function withEndedTerm(storedValue: Json, partition: number, term: StoredTerm): FailuresRecord {
-  const record = parseFailuresRecord(storedValue) ?? { of: 'partitions', failing: [], servedUntil: 0 }
+  const emptyRecord: FailuresRecord = { of: 'partitions', failing: [], servedUntil: 0 }
+  const { failedTerms: earlierTerms = [], ...stored } = parseFailuresRecord(storedValue) ?? emptyRecord
+  const record = withUpdatedStreaks(stored, partition, term)
+
+  // The failed terms get only the room that the streaks leave.
+  const failedTerms: FailedTerm[] = term.ending === 'failed' ? [[partition, term.token]] : []
+  failedTerms.push(...earlierTerms.slice(0, FAILED_TERMS_MAX - failedTerms.length))
+  while (failedTerms.length > 0 && !fitsInMeta({ ...record, failedTerms })) failedTerms.pop()
+  return failedTerms.length === 0 ? record : { ...record, failedTerms }
+}
+
+function withUpdatedStreaks(record: FailuresRecord, partition: number, term: StoredTerm): FailuresRecord {
   const { holder, error, startedAt, endedAt = startedAt } = term
   const activeStreaks = record.failing.filter(({ lastAt }) => endedAt - lastAt < STREAK_GAP_MS_MAX)
   const otherStreaks = activeStreaks.filter((streak) => streak.partition !== partition)
