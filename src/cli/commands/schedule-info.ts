@@ -4,7 +4,9 @@ import { findUnresolvedRuns } from '../../tasks/health/attempts.js'
 import { formatRoughDuration } from '../../tasks/health/format.js'
 import { inferRunAwaitingPermit, type WaitingRunKind } from '../../tasks/health/permit-waits.js'
 import { detectProblems } from '../../tasks/health/problems.js'
-import type { ScheduleStatus, TaskStatus, TermStatus } from '../../tasks/health/status.js'
+import { inferSingleRun } from '../../tasks/health/single-run.js'
+import type { ScheduleStatus, SingleRun, TaskStatus, TermStatus } from '../../tasks/health/status.js'
+import { HISTORY_ENTRIES_MAX } from '../../tasks/health/stored-text.js'
 import type { ScheduleInfoFields } from '../../tasks/inspect.js'
 import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { ON_TIME_TOLERANCE_MS } from '../../tasks/schedule/rules.js'
@@ -25,7 +27,8 @@ const PERMIT_WAIT_SUFFIXES: Readonly<Record<WaitingRunKind, string>> = {
 /** Returns one cell for each of `SCHEDULE_FIELDS`. `task` is the health status of the same schedule. */
 export function scheduleCells(fields: ScheduleInfoFields, task: TaskStatus | undefined, nowMs: number): string[] {
   const runAwaitingPermit = task?.kind === 'schedule' ? inferRunAwaitingPermit(task, nowMs) : undefined
-  return [...runCells(fields.schedule.lastRun), formatNextRun(fields, runAwaitingPermit, nowMs)]
+  const singleRun = task?.kind === 'schedule' ? inferSingleRun(task, nowMs) : undefined
+  return [...runCells(fields.schedule.lastRun), formatNextRun(fields, runAwaitingPermit, singleRun, nowMs)]
 }
 
 function runCells(lastRun: LastRun | undefined): string[] {
@@ -41,21 +44,33 @@ function runCells(lastRun: LastRun | undefined): string[] {
 function formatNextRun(
   { schedule: { nextRun }, scheduleDetails: { pausedAt, requestedAt, retryFor } }: ScheduleInfoFields,
   runAwaitingPermit: WaitingRunKind | undefined,
+  singleRun: SingleRun | undefined,
   nowMs: number,
 ): string {
   const formatAge = (date: Date): string => formatRoughDuration(nowMs - date.getTime())
   const isOverdue = nextRun !== undefined && nowMs - nextRun.getTime() > ON_TIME_TOLERANCE_MS
   const overdueNote = runAwaitingPermit === undefined ? ' (overdue)' : ' (waiting for a concurrency slot)'
-  const next = pausedAt
-    ? `paused for ${formatAge(pausedAt)}`
-    : `${formatIsoTime(nextRun)}${isOverdue ? overdueNote : ''}`
+  const timeText = `${formatIsoTime(nextRun)}${isOverdue ? overdueNote : ''}`
+  const pauseText = pausedAt && `paused for ${formatAge(pausedAt)}`
+  const next = singleRun
+    ? [formatSingleRun(singleRun, isOverdue), ...(pauseText ? [pauseText] : [])].join('; ')
+    : (pauseText ?? timeText)
 
   const manualRun = retryFor ? `a retry of ${formatIsoTime(retryFor)}` : 'a requested run'
   const text = requestedAt ? `${next}; ${manualRun} has waited ${formatAge(requestedAt)}` : next
   return runAwaitingPermit === undefined ? text : text + PERMIT_WAIT_SUFFIXES[runAwaitingPermit]
 }
 
+/** Only a waiting run shows a time, because the others have no next run. */
+function formatSingleRun({ state, dateMs }: SingleRun, isOverdue: boolean): string {
+  if (state !== 'waiting') return `none (${state})`
+  return `${formatIsoTime(new Date(dateMs))} (${isOverdue ? 'overdue' : state})`
+}
+
 // History tables
+
+const formatHistoryLimit = (rows: readonly unknown[]): string =>
+  rows.length < HISTORY_ENTRIES_MAX ? '' : `The store keeps only ${HISTORY_ENTRIES_MAX} of these.\n`
 
 export function runsTable(runs: readonly RecordedRun[]): string {
   const rows = runs.map((run) => {
@@ -63,7 +78,7 @@ export function runsTable(runs: readonly RecordedRun[]): string {
     const attemptNote = run.attempt ? ` (attempt ${run.attempt})` : ''
     return [`${time}${manualRunNote(run)}${attemptNote}`, ...cells, escapeUnprintable(run.error ?? '')]
   })
-  return formatTable(['RUN', 'OUTCOME', 'STARTED', 'TOOK', 'RAN ON', 'ERROR'], rows)
+  return formatTable(['RUN', 'OUTCOME', 'STARTED', 'TOOK', 'RAN ON', 'ERROR'], rows) + formatHistoryLimit(rows)
 }
 
 function manualRunNote(run: RecordedRun): string {
@@ -73,17 +88,22 @@ function manualRunNote(run: RecordedRun): string {
 
 /** Lists the commands that repeat a missed run, and each recorded run that has still not succeeded. */
 export function rerunAdvice(status: ScheduleStatus, nowMs: number): string {
+  const problems = detectProblems({ nowMs, tasks: [status], locks: [] })
+  const isDropped = inferSingleRun(status, nowMs)?.state === 'dropped'
+  const dropProblem = isDropped ? problems.find(({ name }) => name === 'Run missed') : undefined
+  const dropNote = dropProblem === undefined ? '' : `\n${dropProblem.detail}\n`
+
   // A run with a pending automatic retry needs no command.
   const retryingScheduledMs = status.nextAttemptMs === undefined ? undefined : status.runs[0]?.scheduledMs
   const failedRuns = findUnresolvedRuns(status.runs).filter(({ scheduledMs }) => scheduledMs !== retryingScheduledMs)
   const commands = new Set([
-    ...detectProblems({ nowMs, tasks: [status], locks: [] }).flatMap(({ command }) => command ?? []),
+    ...problems.flatMap(({ command }) => command ?? []),
     ...failedRuns.map(({ scheduledMs }) => rerunCommand(status.key, scheduledMs)),
   ])
 
-  if (commands.size === 0) return ''
+  if (commands.size === 0) return dropNote
   const caution = failedRuns.length === 0 ? '' : `Caution: ${REPEAT_CAUTION}.\n`
-  return `\nTo retry an unsuccessful run (one request at a time):\n  ${[...commands].join('\n  ')}\n${caution}`
+  return `${dropNote}\nTo retry an unsuccessful run (one request at a time):\n  ${[...commands].join('\n  ')}\n${caution}`
 }
 
 export function termsTable(terms: readonly TermStatus[]): string {
@@ -94,7 +114,7 @@ export function termsTable(terms: readonly TermStatus[]): string {
     escapeName(ending ?? '-'),
     escapeUnprintable(error ?? ''),
   ])
-  return formatTable(['LEADER', 'STARTED', 'LASTED', 'ENDED', 'ERROR'], rows)
+  return formatTable(['LEADER', 'STARTED', 'LASTED', 'ENDED', 'ERROR'], rows) + formatHistoryLimit(rows)
 }
 
 export const formatIsoTime = (date: Date | undefined): string => date?.toJSON()?.replace(/\.\d+Z$/, 'Z') ?? '-'
