@@ -38,17 +38,23 @@ export const formatTimeOfDay = (ms: number): string => {
   return [date.getHours(), date.getMinutes(), date.getSeconds()].map((part) => String(part).padStart(2, '0')).join(':')
 }
 
-/** Returns `14:05:09` for a time today, and `2 Jan, 14:05:09` for another day. */
+/** Returns `14:05:09` for a time today, `2 Jan, 14:05:09` for another day, and adds the year if that differs too. */
 export function formatTimestamp(ms: number, nowMs: number): string {
-  const day = new Date(ms).toDateString() // Fri Jan 02 2026
-  if (day === new Date(nowMs).toDateString()) return formatTimeOfDay(ms)
-  return `${Number(day.slice(8, 10))} ${day.slice(4, 7)}, ${formatTimeOfDay(ms)}`
+  const [date, today] = [new Date(ms), new Date(nowMs)]
+  const day = date.toDateString() // Fri Jan 02 2026
+  if (day === today.toDateString()) return formatTimeOfDay(ms)
+  const year = date.getFullYear() === today.getFullYear() ? '' : ` ${date.getFullYear()}`
+  return `${date.getDate()} ${day.slice(4, 7)}${year}, ${formatTimeOfDay(ms)}`
 }
 
 export const withCommas = (count: number): string => String(count).replace(/\B(?=(\d{3})+$)/g, ',')
 
+/** Includes the noun, because a bare number reads as a count. */
+export const formatPartitions = (numbers: readonly number[]): string =>
+  `${numbers.length > 1 ? 'partitions' : 'partition'} ${formatNumberRanges(numbers)}`
+
 /** `[0, 1, 2, 5]` becomes `0–2, 5`. */
-export function formatNumberRanges(numbers: readonly number[]): string {
+function formatNumberRanges(numbers: readonly number[]): string {
   const set = new Set(numbers)
   const rangeEnds = numbers.filter((number) => !set.has(number + 1))
   const rangeStarts = numbers.filter((number) => !set.has(number - 1))

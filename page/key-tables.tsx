@@ -2,11 +2,13 @@
 import { useRef, useState } from 'preact/hooks'
 import { formatCount, formatRoughDuration } from '../src/tasks/health/format.js'
 import type { RowWithTerms } from '../src/ui/views.js'
-import { DueText, formatRunDuration, LastRunText, NextRunText, PartitionShares, PatternText } from './cells.js'
+import { DueText, formatRunDuration, LastRunText, PartitionShares } from './cells.js'
 import { escapeUnprintable, KIND_NAMES, linkTo, RANGE_NAMES } from './format.js'
 import { ProcessLabel } from './frame.js'
+import { useRangeInUrl } from './navigation.js'
+import { NextRunOrState, PatternOrDate } from './single-run.js'
 import { Table } from './table.js'
-import { type TimeRange, Track } from './timeline.js'
+import { type TimeRange, Track, withOmittedPeriod } from './timeline.js'
 
 /** `isGone` marks a row that only keeps its place. Its data is outdated, so the style hides it. */
 type ShownRow = RowWithTerms & { readonly isGone?: boolean }
@@ -24,6 +26,8 @@ interface KeyTablesProps {
  * because it would be far down behind the other. The order is chosen once, so that the tables never swap places.
  */
 export function KeyTables({ rows, range, isCutOff, queryId }: KeyTablesProps) {
+  useRangeInUrl(range.rangeMs)
+
   // While the pointer is over the rows, they keep their positions, unless the user changes the filter.
   const [isHovered, setHovered] = useState(false)
   const shown = useRef<{ rows: readonly ShownRow[]; queryId: typeof queryId }>({ rows, queryId })
@@ -113,18 +117,19 @@ function HolderCells({ row, range }: CellsProps) {
       <td>{oldestHolder && formatRoughDuration(nowMs - oldestHolder.sinceMs)}</td>
       <td>{waitingText(row, nowMs)}</td>
       <td>
-        <Track terms={row.terms} range={range} />
+        <Track terms={row.terms} range={withOmittedPeriod(range, row)} />
       </td>
     </>
   )
 }
 
-function ScheduleCells({ row: { schedule, terms }, range }: CellsProps) {
+function ScheduleCells({ row, range }: CellsProps) {
+  const { schedule, terms } = row
   const { nowMs } = range
   const lastRun = schedule?.lastRun
   return (
     <>
-      <td>{schedule && <PatternText schedule={schedule} />}</td>
+      <td>{schedule && <PatternOrDate schedule={schedule} nowMs={nowMs} />}</td>
       <td>
         <LastRunText run={lastRun} nowMs={nowMs} />
         {lastRun && (
@@ -135,7 +140,7 @@ function ScheduleCells({ row: { schedule, terms }, range }: CellsProps) {
         {schedule?.error !== undefined && <div class="error">{escapeUnprintable(schedule.error)}</div>}
       </td>
       <td>
-        {schedule && <NextRunText schedule={schedule} nowMs={nowMs} />}
+        {schedule && <NextRunOrState schedule={schedule} nowMs={nowMs} />}
         {schedule?.nextAttemptMs !== undefined && !schedule.isRemoved && (
           <div class="attempt">
             <span class="tag">next attempt</span>{' '}
@@ -144,7 +149,7 @@ function ScheduleCells({ row: { schedule, terms }, range }: CellsProps) {
         )}
       </td>
       <td>
-        <Track terms={terms} range={range} />
+        <Track terms={terms} range={withOmittedPeriod(range, row)} />
       </td>
     </>
   )

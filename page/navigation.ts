@@ -8,7 +8,21 @@ export interface Route {
   update(change: Record<string, string>): void
 }
 
-const readParams = (): URLSearchParams => new URLSearchParams(location.hash.slice(1))
+/** Leaves out a range that `useRangeInUrl` has added, because the user has not chosen it. */
+function readParams(): URLSearchParams {
+  const params = new URLSearchParams(location.hash.slice(1))
+  if (history.state?.defaultRange !== undefined) params.delete('range')
+  return params
+}
+
+/** An empty value removes its parameter. */
+function writeParams(change: Record<string, string>, state: { defaultRange: string } | null = null): void {
+  const entries = Object.entries({ ...Object.fromEntries(readParams()), ...change })
+  const params = new URLSearchParams(entries.filter(([, value]) => value !== ''))
+  // Replacing the entry keeps each typed letter out of the browser's history.
+  history.replaceState(state, '', `${location.href.split('#')[0]}#${params}`)
+  if (!params.has('key')) listHref = currentHref()
+}
 
 /** Where the user left a view, by its fragment: the scroll position, and the link that they followed. */
 const exits = new Map<string, { readonly scrollY: number; readonly href: string; readonly index: number }>()
@@ -27,16 +41,40 @@ export function useRoute(): Route {
   if (!params.has('key')) listHref = currentHref()
 
   const update = (change: Record<string, string>): void => {
-    const entries = Object.entries({ ...Object.fromEntries(readParams()), ...change })
-    const nextParams = new URLSearchParams(entries.filter(([, value]) => value !== ''))
-    // Replacing the entry keeps each typed letter out of the browser's history.
-    history.replaceState(null, '', `${location.href.split('#')[0]}#${nextParams}`)
-    setParams(nextParams)
+    writeParams(change)
+    setParams(readParams())
   }
   return { params, update }
 }
 
-const currentHref = (): string => location.hash || '#all'
+/**
+ * The default span of a timeline grows with the server's history, so a link must name it. In this tab it keeps growing:
+ * `history.state` marks it as a default, and is not copied with the URL.
+ */
+export function useRangeInUrl(rangeMs: number | undefined): void {
+  useLayoutEffect(() => {
+    if (rangeMs === undefined || readParams().has('range')) return
+    const range = String(rangeMs / 1_000)
+    if (history.state?.defaultRange !== range) writeParams({ range }, { defaultRange: range })
+  })
+}
+
+/** Like `useState`, for whether an abbreviated part of the view is shown whole. `id` names that part in the URL. */
+export function useExpanded(id: string): [isExpanded: boolean, setExpanded: (isExpanded: boolean) => void] {
+  const [, rerender] = useState({})
+  const name = `open.${id}`
+  const setExpanded = (isExpanded: boolean): void => {
+    const { defaultRange } = history.state ?? {}
+    writeParams({ [name]: isExpanded ? '1' : '', ...(defaultRange && { range: defaultRange }) }, history.state)
+    rerender({})
+  }
+  return [readParams().has(name), setExpanded]
+}
+
+function currentHref(): string {
+  const entries = [...readParams()].filter(([, value]) => value !== '')
+  return `#${String(new URLSearchParams(entries)) || 'all'}`
+}
 
 const findLinks = (href: string): HTMLElement[] => [...document.links].filter(({ hash }) => hash === href)
 
@@ -53,7 +91,6 @@ export function useRestoredPosition(hasData: boolean): void {
     exits.delete(currentHref())
 
     const link = findLinks(exit.href)[exit.index]
-    link?.closest('details')?.setAttribute('open', '')
     link?.focus()
     scrollTo(0, exit.scrollY)
   }, [hasData])

@@ -2,49 +2,18 @@
 // with advice. `Store down` has an empty key, so the list shows its advice too.
 
 import { describeStuckKey } from '../src/tasks/health/format.js'
-import type { ProblemName } from '../src/tasks/health/problem-names.js'
-import type { ProblemGroup, ProblemLine, ProblemView } from '../src/ui/views.js'
+import type { KeyView, ProblemGroup, ProblemLine, ProblemView } from '../src/ui/views.js'
+import { Advice } from './advice.js'
 import { escapeUnprintable, linkTo, withCommas } from './format.js'
-
-const ADVICE: Record<ProblemName, string> = {
-  'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
-  'Key stuck':
-    'The holder is alive but has not finished. The key stays held for as long as the holder renews its lease. Check ' +
-    'its log for the cause. Ask it to stop with "holdfast revoke", and restart it if it keeps working. ' +
-    'Set maxHoldMs to prevent this.',
-  'No leader':
-    'No process is a candidate, or the job is failing on all of them. Start a candidate, or fix the error. If you have ' +
-    'removed the election from the code, forget it with "holdfast forget".',
-  'No owner':
-    'No process has joined, or the job is failing for these partitions. Start a process, or fix the error. If you have ' +
-    'removed the partitions from the code, forget them with "holdfast forget".',
-  'List broken':
-    'Fix these rows or the list function passed to scheduleEach. Workers log the first 100 ids. This clears within ' +
-    'two minutes after every process has read a valid list.',
-  'Run failed':
-    'Check the worker log, fix the error, and retry the run. This clears when the run or a later one succeeds.',
-  'Run missed':
-    'No process with this schedule is up, or an earlier run is hung. Start a process, or stop the run with ' +
-    '"holdfast revoke". If you have removed the schedule from the code, forget it with "holdfast forget".',
-  'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
-  'Leader keeps changing':
-    'Check the recent leaders. "Returned" or "failed" means that the job exited too early. "Died" or "lost its lease" ' +
-    'means that the process ' +
-    'crashed, froze, or could not reach the store. Clean shutdowns are not counted.',
-  'Renewals late':
-    'The process is busy or gone, or the store is slow. Compare its event loop delay with the response time of the ' +
-    'store. Until that is fixed, raise ttlMs to avoid losing leases.',
-}
-
-const REPEAT_CAUTION = 'The job must be safe to run twice.'
+import { useExpanded } from './navigation.js'
 
 interface ProblemsProps {
   problems: readonly ProblemLine[]
   nowMs: number
   /** How many problems there are, including those that `problems` leaves out. */
   count?: number
-  /** True on the page of a key. */
-  isOfKey?: boolean
+  /** Set on the page of a key. */
+  keyView?: KeyView
   onShowMore?: (() => void) | undefined
 }
 
@@ -57,14 +26,14 @@ export function Problems(props: ProblemsProps) {
   )
 }
 
-function ProblemLines({ problems, nowMs, count = 0, isOfKey = false, onShowMore }: ProblemsProps) {
+function ProblemLines({ problems, nowMs, count = 0, keyView, onShowMore }: ProblemsProps) {
   const shownCount = problems.reduce((sum, { fold }) => sum + (fold?.count ?? 1), 0)
   const omittedCount = count - shownCount
 
   const renderLine = (problem: ProblemLine) => {
     const { name, key, fold } = problem
     if (fold) return <FoldedProblems problem={problem} fold={fold} nowMs={nowMs} onShowMore={onShowMore} />
-    if (isOfKey || key === '') return <ProblemWithAdvice problem={problem} nowMs={nowMs} />
+    if (keyView || key === '') return <ProblemWithAdvice problem={problem} nowMs={nowMs} keyView={keyView} />
     return (
       <a class="problem" href={linkTo(key)}>
         <strong class="warning">{name}</strong>
@@ -93,34 +62,31 @@ function ProblemLines({ problems, nowMs, count = 0, isOfKey = false, onShowMore 
 type LineProps = { problem: ProblemView; nowMs: number }
 type FoldProps = LineProps & Pick<ProblemsProps, 'onShowMore'> & { fold: ProblemGroup }
 
-const FoldedProblems = ({ problem, fold, nowMs, onShowMore }: FoldProps) => (
-  <details>
-    <summary class="problem">
-      <strong class="warning">{problem.name}</strong>
-      <span>
-        <span class="key">{escapeUnprintable(fold.prefix)}…</span>{' '}
-        <span class="tag">{withCommas(fold.count)} keys</span>
-      </span>
-      <span>
-        <span class="quiet">For example, {escapeUnprintable(problem.key)}:</span> {formatDetail(problem, nowMs)}
-      </span>
-    </summary>
-    <ProblemLines problems={fold.problems} count={fold.count} nowMs={nowMs} onShowMore={onShowMore} />
-  </details>
-)
+function FoldedProblems({ problem, fold, nowMs, onShowMore }: FoldProps) {
+  const [isExpanded, setExpanded] = useExpanded(`${problem.name}.${fold.prefix}`)
+  return (
+    <details open={isExpanded} onToggle={({ currentTarget }) => setExpanded(currentTarget.open)}>
+      <summary class="problem">
+        <strong class="warning">{problem.name}</strong>
+        <span>
+          <span class="key">{escapeUnprintable(fold.prefix)}…</span>{' '}
+          <span class="tag">{withCommas(fold.count)} keys</span>
+        </span>
+        <span>
+          <span class="quiet">For example, {escapeUnprintable(problem.key)}:</span> {formatDetail(problem, nowMs)}
+        </span>
+      </summary>
+      <ProblemLines problems={fold.problems} count={fold.count} nowMs={nowMs} onShowMore={onShowMore} />
+    </details>
+  )
+}
 
-const ProblemWithAdvice = ({ problem, nowMs }: LineProps) => (
+const ProblemWithAdvice = ({ problem, nowMs, keyView }: LineProps & { keyView: KeyView | undefined }) => (
   <div class="problem is-explained">
     <strong class="warning">{problem.name}</strong>
     <span>
       {formatDetail(problem, nowMs)}
-      <span class="advice">{ADVICE[problem.name]}</span>
-      {problem.command && (
-        <span class="advice">
-          To backfill this run: <code class="command">{problem.command}</code>
-        </span>
-      )}
-      {(problem.name === 'Run failed' || problem.command) && <span class="advice">{REPEAT_CAUTION}</span>}
+      <Advice problem={problem} view={keyView} />
     </span>
   </div>
 )

@@ -3,6 +3,7 @@
 import type { ComponentChildren } from 'preact'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
 import type { TaskStatus, TermEnding } from '../src/tasks/health/status.js'
+import { HISTORY_ENTRIES_MAX } from '../src/tasks/health/stored-text.js'
 import { describeOpenTerm, formatRunDuration, OutcomeTag } from './cells.js'
 import { escapeUnprintable, formatTimestamp } from './format.js'
 import { ProcessLabel } from './frame.js'
@@ -84,6 +85,7 @@ export function TaskHistory({ task, nowMs, isStale }: { task: TaskStatus; nowMs:
           </tr>
         ))}
       </Table>
+      {rows.length >= HISTORY_ENTRIES_MAX && <p class="more">The store keeps only {HISTORY_ENTRIES_MAX} of these.</p>}
     </section>
   )
 }

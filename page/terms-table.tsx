@@ -3,8 +3,9 @@ import type { ComponentChildren } from 'preact'
 import { formatCount, formatRoughDuration } from '../src/tasks/health/format.js'
 import type { LeaseEnding, Term } from '../src/ui/views.js'
 import { describeOpenTerm } from './cells.js'
-import { formatNumberRanges, formatTimestamp } from './format.js'
+import { formatPartitions, formatTimestamp, withCommas } from './format.js'
 import { ProcessLabel } from './frame.js'
+import { useExpanded } from './navigation.js'
 import { Table } from './table.js'
 import type { TermGroup, TimeRange } from './timeline.js'
 
@@ -14,16 +15,13 @@ const GAP_MS_MIN = 1_000
 
 const ENDING_LABELS: Record<LeaseEnding, [text: string, explanation: string]> = {
   released: ['released', ''],
-  'stopped-renewing': ['stopped renewing', 'it crashed, froze, or could not reach the store'],
-  expired: ['expired', 'the holder stopped before its first renewal, or renewal was turned off'],
+  'stopped-renewing': ['stopped renewing', 'it may have crashed, frozen, or lost the store'],
+  expired: ['expired', 'no regular renewal was observed'],
   revoked: ['asked to stop', ''],
   unknown: ['unknown', 'its end was not observed'],
 }
 
-const formatPartitions = (numbers: readonly number[]): string =>
-  `${numbers.length > 1 ? 'partitions' : 'partition'} ${formatNumberRanges(numbers)}`
-
-function renderTermState({ end, unrenewedMs, isForced }: Term, isStale: boolean): ComponentChildren {
+function renderTermState({ end, unrenewedMs, hasFailed, isForced }: Term, isStale: boolean): ComponentChildren {
   if (end === undefined) {
     return (
       <>
@@ -34,6 +32,8 @@ function renderTermState({ end, unrenewedMs, isForced }: Term, isStale: boolean)
       </>
     )
   }
+
+  if (hasFailed && end.how !== 'revoked') return <span class="warning">failed</span>
 
   const [text, explanation] = isForced ? ['force released', ''] : ENDING_LABELS[end.how]
   return (
@@ -48,6 +48,9 @@ type TermsTableProps = { terms: readonly TermGroup[]; range: TimeRange; isStale:
 
 /** Lists the terms, newest first. */
 export function TermsTable({ terms, range: { nowMs, untilMs, unobserved }, isStale, isElection }: TermsTableProps) {
+  const [isExpanded, setExpanded] = useExpanded('terms')
+  const omittedCount = isExpanded ? 0 : Math.max(0, terms.length - TERMS_SHOWN)
+
   const renderRow = (
     id: string,
     startMs: number,
@@ -63,7 +66,7 @@ export function TermsTable({ terms, range: { nowMs, untilMs, unobserved }, isSta
     </tr>
   )
 
-  const rows = terms.slice(-TERMS_SHOWN).flatMap((term, i, shownTerms) => {
+  const rows = terms.slice(omittedCount).flatMap((term, i, shownTerms) => {
     const { holder, token, partition, partitions, startMs, end } = term
     const holderCell = (
       <>
@@ -93,8 +96,17 @@ export function TermsTable({ terms, range: { nowMs, untilMs, unobserved }, isSta
   })
 
   return (
-    <Table name="terms" headings={['Started', 'Holder', 'Duration', 'State']}>
-      {rows.reverse()}
-    </Table>
+    <>
+      <Table name="terms" headings={['Started', 'Holder', 'Duration', 'State']}>
+        {rows.reverse()}
+      </Table>
+      {omittedCount > 0 && (
+        <p class="more">
+          <button type="button" class="link" onClick={() => setExpanded(true)}>
+            and {withCommas(omittedCount)} earlier
+          </button>
+        </p>
+      )}
+    </>
   )
 }

@@ -1,9 +1,11 @@
 // Draws a key's history as a Gantt chart. Each bar is a term: the period for which one process held the key. Screen
 // readers skip the chart, because a table has the same information.
-import type { Period, PollStatus, Term } from '../src/ui/views.js'
+import { formatCount } from '../src/tasks/health/format.js'
+import type { Period, PollStatus, RowWithTerms, Term } from '../src/ui/views.js'
 import { OUTCOME_LABELS } from './cells.js'
 import { escapeUnprintable, formatTimeOfDay, processColourClass } from './format.js'
 import { ProcessLabel } from './frame.js'
+import { useExpanded } from './navigation.js'
 
 const LANES_MAX = 5
 const LANE_OVERLAP_MS_MAX = 600
@@ -21,6 +23,7 @@ export interface TimeRange {
   readonly untilMs: number
   /** The times before polling began, during outages, and after `untilMs`. */
   readonly unobserved: readonly Period[]
+  readonly omitted?: Period
 }
 
 const STALE_AFTER_MS = 5_000
@@ -33,6 +36,11 @@ export function buildTimeRange(status: PollStatus, nowMs: number, rangeMs: numbe
   const untilMs = isDataFresh(status, nowMs) ? nowMs : polledMs
   const periods = [{ fromMs: 0, toMs: sinceMs }, ...gaps, { fromMs: untilMs, toMs: nowMs }]
   return { nowMs, rangeMs, untilMs, unobserved: periods.filter(({ fromMs, toMs }) => toMs > fromMs) }
+}
+
+/** Marks the time whose terms the server has left out, which would otherwise look as if the key had been free. */
+export function withOmittedPeriod(range: TimeRange, { omittedUntilMs }: RowWithTerms): TimeRange {
+  return omittedUntilMs === undefined ? range : { ...range, omitted: { fromMs: 0, toMs: omittedUntilMs } }
 }
 
 const toPercent = ({ nowMs, rangeMs }: TimeRange, ms: number): number =>
@@ -57,6 +65,7 @@ export function groupPartitionTerms(terms: readonly Term[]): TermGroup[] {
       startMs - group.startMs < MOVED_TOGETHER_MS &&
       group.holder === holder &&
       group.end?.how === end?.how &&
+      Boolean(group.hasFailed) === Boolean(term.hasFailed) &&
       Math.abs((group.end?.atMs ?? 0) - (end?.atMs ?? 0)) < MOVED_TOGETHER_MS
     const matchingGroup = groups.find(hasMovedWith)
     if (matchingGroup === undefined) groups.push({ ...term, partitions: [partition] })
@@ -80,15 +89,16 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRan
 
   return (
     <div class="track" aria-hidden="true">
-      {range.unobserved.map(({ fromMs, toMs }) => (
+      {[...range.unobserved, ...(range.omitted ? [range.omitted] : [])].map(({ fromMs, toMs }, index) => (
         <span
-          key={fromMs}
+          key={index}
           class="unknown"
           style={{ left: `${toPercent(range, fromMs)}%`, right: `${100 - toPercent(range, toMs)}%` }}
         />
       ))}
-      {bars.map(({ term: { holder, token, partition, startMs, run, end }, lane }) => {
-        const isUnsuccessful = run !== undefined && run.outcome !== 'ok' && run.outcome !== 'running'
+      {bars.map(({ term: { holder, token, partition, startMs, run, hasFailed, end }, lane }) => {
+        const outcome = hasFailed ? 'failed' : run?.outcome
+        const isUnsuccessful = outcome !== undefined && outcome !== 'ok' && outcome !== 'running'
         const [from, to] = [toPercent(range, startMs), toPercent(range, end?.atMs ?? range.untilMs)]
         return (
           <span
@@ -100,7 +110,7 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRan
               top: `${lane * laneHeight}%`,
               height: `${laneHeight}%`,
             }}
-            title={`${escapeUnprintable(holder)}, from ${formatTimeOfDay(startMs)}${run ? `: ${OUTCOME_LABELS[run.outcome]}` : ''}`}
+            title={`${escapeUnprintable(holder)}, from ${formatTimeOfDay(startMs)}${outcome ? `: ${OUTCOME_LABELS[outcome]}` : ''}`}
           />
         )
       })}
@@ -108,10 +118,32 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRan
   )
 }
 
-/** One line for each process, and a time axis. */
-export function Timeline({ terms, range }: { terms: readonly Term[]; range: TimeRange }) {
-  const holders = [...new Set(terms.map(({ holder }) => holder))].slice(-PROCESSES_MAX)
+type TimelineProps = { terms: readonly Term[]; range: TimeRange }
 
+/** Of many processes, shows those that have held the key most recently, and offers the others. */
+export function Timeline({ terms, range }: TimelineProps) {
+  const [isExpanded, setExpanded] = useExpanded('timeline')
+  const listHolders = (list: readonly Term[]): string[] => [...new Set(list.map(({ holder }) => holder))]
+  const endTimeMs = ({ end }: Term): number => end?.atMs ?? range.nowMs
+  const latestHolders = listHolders([...terms].sort((a, b) => endTimeMs(b) - endTimeMs(a)))
+  const omittedHolders = new Set(isExpanded ? [] : latestHolders.slice(PROCESSES_MAX))
+
+  return (
+    <>
+      <Chart holders={listHolders(terms).filter((name) => !omittedHolders.has(name))} terms={terms} range={range} />
+      {omittedHolders.size > 0 && (
+        <p class="more">
+          <button type="button" class="link" onClick={() => setExpanded(true)}>
+            and {formatCount(omittedHolders.size, 'more process', 'more processes')}
+          </button>
+        </p>
+      )}
+    </>
+  )
+}
+
+/** One line for each process, and a time axis. */
+function Chart({ holders, terms, range }: TimelineProps & { holders: readonly string[] }) {
   // Ticks fall on whole minutes or seconds.
   const unitMs = range.rangeMs > 60_000 ? 60_000 : 1_000
   const stepMs = Math.ceil(range.rangeMs / TICK_COUNT / unitMs) * unitMs

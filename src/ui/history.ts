@@ -4,8 +4,10 @@
 // A term is the period for which one holder had a key, and is identified by its fencing token. How it ended is
 // inferred from the last poll that saw the lease and the first poll that did not.
 import type { LeaseRecord } from '../protocol/contract.js'
+import { parseTermsRecord, TERMS_SUFFIX } from '../tasks/election/terms-record.js'
 import { isPermitsRecord, isTaskRegister, LATE_RENEWAL_TTL_FRACTION, resolveTaskName } from '../tasks/health/records.js'
 import type { RunStatus } from '../tasks/health/status.js'
+import { parseFailuresRecord } from '../tasks/partitions/failures-record.js'
 import type { LeaseEnding, Period, Term } from './views.js'
 
 const RETENTION_MS = 86_400_000
@@ -42,6 +44,7 @@ export interface ObservedTerm extends Term {
   isRenewed: boolean
   isRevoked: boolean
   isForced?: boolean
+  hasFailed?: boolean
   unrenewedMs?: number
 }
 
@@ -54,6 +57,8 @@ export class KeyHistory {
   terms: ObservedTerm[] = []
   /** Whether the key belonged to a task when it was last listed. If the task is deleted, it must not become a lock. */
   isOfTask = false
+  /** The end of the latest term that was dropped because the key has had too many. */
+  droppedUntilMs = 0
   #waiting: { readonly sinceMs: number; readonly seenMs: number } | undefined
   #lastGrantCount: number | undefined
 
@@ -120,6 +125,10 @@ export class KeyHistory {
       Object.assign(term, { isRevoked: true, isForced, end: term.end && { ...term.end, how: 'revoked' } })
   }
 
+  noteFailure(token: number): void {
+    for (const term of this.terms) if (term.token === token) term.hasFailed = true
+  }
+
   /** Saves each term's run, because the store keeps only a schedule's last runs and a timeline reaches back further. */
   attachRuns(runs: readonly RunStatus[]): void {
     for (const term of this.terms) term.run = findRunForTerm(term, runs)
@@ -133,7 +142,8 @@ export class KeyHistory {
     this.terms = [...this.terms.filter(({ token }) => token !== term.token), term]
     if (this.terms.length > TERMS_PER_KEY_MAX) {
       const oldestEndedIndex = this.terms.findIndex(({ end }) => end !== undefined)
-      if (oldestEndedIndex >= 0) this.terms.splice(oldestEndedIndex, 1)
+      const [droppedTerm] = oldestEndedIndex < 0 ? [] : this.terms.splice(oldestEndedIndex, 1)
+      this.droppedUntilMs = Math.max(this.droppedUntilMs, droppedTerm?.end?.atMs ?? 0)
     }
     return term
   }
@@ -206,6 +216,8 @@ export class StoreHistory {
   gaps: readonly Period[] = []
   /** If the next listing has not ended by this time, the history has a gap. */
   overdueAtMs = Number.POSITIVE_INFINITY
+  /** Terms of any key that had ended by this time have been dropped, because of their age or their total number. */
+  droppedUntilMs = 0
 
   readonly recordOf = (key: string): LeaseRecord | undefined => this.keys.get(key)?.record
 
@@ -215,7 +227,10 @@ export class StoreHistory {
   }
 
   addGap(gap: Period): void {
-    this.gaps = [...this.gaps, gap].slice(-GAPS_MAX)
+    this.gaps = [...this.gaps, gap]
+    // Dropping the oldest gap would show its time as observed, so it is joined with the next one.
+    const [oldest, second, ...others] = this.gaps
+    if (oldest && second && this.gaps.length > GAPS_MAX) this.gaps = [{ ...second, fromMs: oldest.fromMs }, ...others]
     // A listing that has hung may show a much later state than that of its start.
     this.overdueAtMs = Number.NEGATIVE_INFINITY
   }
@@ -229,6 +244,7 @@ export class StoreHistory {
       if (record !== undefined && listedKeys.has(key))
         history.isOfTask = isPermitsRecord(record) || Boolean(taskNames?.has(resolveTaskName(key, this.recordOf)))
       else if (record !== undefined) this.observe(key, undefined, listedAtMs)
+      if (key.endsWith(TERMS_SUFFIX)) this.#noteFailedTerms(key.slice(0, -TERMS_SUFFIX.length), history.record)
       termCount += history.terms.length
       for (const { end } of history.terms) if (end !== undefined) endTimesMs.push(end.atMs)
     }
@@ -238,9 +254,21 @@ export class StoreHistory {
     const cutoffAtMs = Math.max(listedAtMs - RETENTION_MS, lastExcessEndMs)
     const isDropped = ({ end }: Term): boolean => end !== undefined && end.atMs <= cutoffAtMs
     for (const [key, history] of this.keys) {
-      if (history.terms.some(isDropped)) history.terms = history.terms.filter((term) => !isDropped(term))
+      if (history.terms.some(isDropped)) {
+        history.terms = history.terms.filter((term) => !isDropped(term))
+        this.droppedUntilMs = Math.max(this.droppedUntilMs, cutoffAtMs)
+      }
       if (history.terms.length === 0 && history.record === undefined) this.keys.delete(key)
     }
+  }
+
+  /** To the polls, a failed term looks released. The task records only its latest failures, so they are saved here. */
+  #noteFailedTerms(name: string, register: LeaseRecord | undefined): void {
+    const value = register?.meta ?? null
+    for (const { token, ending } of parseTermsRecord(value)?.terms ?? [])
+      if (ending === 'failed') this.keys.get(name)?.noteFailure(token)
+    for (const [partition, token] of parseFailuresRecord(value)?.failedTerms ?? [])
+      this.keys.get(`${name}#${partition}`)?.noteFailure(token)
   }
 }
 

@@ -2,12 +2,23 @@
 // a task: an election, a schedule or a partitioned job. All keys of a task, such as `orders#0` and `orders#plan`, share
 // one row.
 import { getOrInsert } from '../core/maps.js'
+import { commandForKey } from '../core/shell.js'
 import { inferRunAwaitingPermit } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
 import { buildTaskStatus, findSetName, partitionCount, resolveTaskName } from '../tasks/health/records.js'
+import { inferSingleRun } from '../tasks/health/single-run.js'
 import type { ScheduleStatus, TaskStatus } from '../tasks/health/status.js'
 import { findRunForTerm, type KeyHistory, type StoreHistory } from './history.js'
-import type { PartitionsView, ProblemView, Row, RowKind, ScheduleView, Term } from './views.js'
+import type {
+  KeyCommands,
+  PartitionsView,
+  ProblemView,
+  Row,
+  RowKind,
+  RowWithTerms,
+  ScheduleView,
+  Term,
+} from './views.js'
 
 const KIND_ORDER: readonly RowKind[] = ['leader', 'schedule', 'partition', 'lease']
 
@@ -81,28 +92,45 @@ export function buildRow(snapshot: PollSnapshot, key: string): Row {
   }
 }
 
+/** `key` includes the client's prefix. */
+export const buildKeyCommands = (key: string): KeyCommands => ({
+  revoke: commandForKey('revoke', key),
+  forceRelease: commandForKey('revoke', key, '--force'),
+  forget: commandForKey('forget', key),
+})
+
 /**
- * Returns the terms of a row, oldest first. A term is the period for which one holder had the key. Terms that had ended
+ * Adds a row's terms, oldest first. A term is the period for which one holder had the key. Terms that had ended
  * by `afterMs` are left out. If more than `maxTerms` remain, those that ended first are left out too.
  */
-export function collectTerms(snapshot: PollSnapshot, { key, kind }: Row, afterMs: number, maxTerms: number): Term[] {
+export function withTerms(snapshot: PollSnapshot, row: Row, afterMs: number, maxTerms: number): RowWithTerms {
+  const { key, kind } = row
   const { history } = snapshot
   const histories = kind === 'partition' ? getPartitionHistories(history, key) : [history.keys.get(key)]
   const observedTerms = histories.flatMap((keyHistory, partition) =>
-    (keyHistory?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, run, isForced, end }): Term => {
-      const term = { holder, token, startMs, unseen, unrenewedMs, run, isForced, end }
-      return kind === 'partition' ? { ...term, partition } : term
-    }),
+    (keyHistory?.terms ?? []).map(
+      ({ holder, token, startMs, unseen, unrenewedMs, run, hasFailed, isForced, end }): Term => {
+        const term = { holder, token, startMs, unseen, unrenewedMs, run, hasFailed, isForced, end }
+        return kind === 'partition' ? { ...term, partition } : term
+      },
+    ),
   )
   const task = kind === 'schedule' ? findTaskStatus(snapshot, key) : undefined
   const terms = task?.kind === 'schedule' ? withRuns(observedTerms, task) : observedTerms
 
   const endTimeMs = ({ end }: Term): number => end?.atMs ?? Number.MAX_SAFE_INTEGER
-  return terms
-    .filter((term) => endTimeMs(term) > afterMs)
-    .sort((a, b) => endTimeMs(a) - endTimeMs(b))
-    .slice(-maxTerms)
-    .sort((a, b) => a.startMs - b.startMs)
+  const termsByEnd = terms.filter((term) => endTimeMs(term) > afterMs).sort((a, b) => endTimeMs(a) - endTimeMs(b))
+  const lastOmittedTerm = termsByEnd.at(-maxTerms - 1)
+  const omittedUntilMs = Math.max(
+    lastOmittedTerm === undefined ? 0 : (lastOmittedTerm.end?.atMs ?? snapshot.nowMs),
+    history.droppedUntilMs,
+    ...histories.map((keyHistory) => keyHistory?.droppedUntilMs ?? 0),
+  )
+  return {
+    ...row,
+    terms: termsByEnd.slice(-maxTerms).sort((a, b) => a.startMs - b.startMs),
+    ...(omittedUntilMs > afterMs && { omittedUntilMs }),
+  }
 }
 
 /**
@@ -134,7 +162,8 @@ function buildScheduleView(status: ScheduleStatus, history: StoreHistory, nowMs:
   const set = findSetName(status.key, history.recordOf)
   const failure = runs.find(({ outcome }) => outcome !== 'ok' && outcome !== 'running')
   const error = status.failuresInARow > 0 || failure === runs[0] ? failure?.error : undefined
-  return { lastRun: runs[0], set, error, pattern, timezone, ...nextRunFields, ...requestFields }
+  const singleRun = inferSingleRun(status, nowMs)
+  return { lastRun: runs[0], singleRun, set, error, pattern, timezone, ...nextRunFields, ...requestFields }
 }
 
 function buildPartitionsView(histories: readonly (KeyHistory | undefined)[]): PartitionsView {

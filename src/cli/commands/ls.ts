@@ -20,7 +20,7 @@ Columns, in order:
   TOKEN    the fencing token
   LEFT     the time until the lease expires
   CHANGES  how many times the key was acquired
-  WAITING  the waiting clients, in queue order
+  WAITING  the other clients that wait, in queue order
   HELD     how long the holder has had the key`
 
 interface LsOptions extends StoreOptions {

@@ -1,0 +1,39 @@
+// Shows a schedule's pattern and its next run. A schedule with a `Date` has neither, so it shows its date and what
+// became of its single run instead.
+import type { SingleRun } from '../src/tasks/health/status.js'
+import type { ScheduleView } from '../src/ui/views.js'
+import { NextRunText, PatternText } from './cells.js'
+import { formatTimestamp } from './format.js'
+
+const STATE_CLASSES: Record<SingleRun['state'], string> = {
+  waiting: 'tag',
+  running: 'tag is-good',
+  done: 'tag is-good',
+  failed: 'tag is-bad',
+  dropped: 'tag is-bad',
+}
+
+type ScheduleProps = { schedule: ScheduleView; nowMs: number }
+
+export function PatternOrDate({ schedule, nowMs }: ScheduleProps) {
+  if (schedule.singleRun === undefined) return <PatternText schedule={schedule} />
+  return (
+    <span>
+      once, at <span class="date">{formatTimestamp(schedule.singleRun.dateMs, nowMs)}</span>
+    </span>
+  )
+}
+
+export function NextRunOrState({ schedule, nowMs }: ScheduleProps) {
+  const { singleRun, nextMs, pausedMs, requestedMs } = schedule
+  const nextRun = <NextRunText schedule={schedule} nowMs={nowMs} />
+  if (singleRun === undefined) return nextRun
+
+  const { state } = singleRun
+  const hasMoreToSay = (state === 'waiting' && nextMs !== undefined) || (pausedMs ?? requestedMs) !== undefined
+  return (
+    <>
+      <span class={STATE_CLASSES[state]}>{state}</span> {hasMoreToSay && nextRun}
+    </>
+  )
+}
