@@ -53,9 +53,9 @@ function Footer() {
   useEffect(() => setZone(new Intl.DateTimeFormat().resolvedOptions().timeZone), [])
   return (
     <footer>
-      <span class="legend is-unknown">not observed</span>
+      <span class="legend is-unknown">not observed, or left out</span>
       <span class="legend is-stopped">stopped renewing</span>
-      <span class="legend is-unsuccessful">run failed or was interrupted</span>
+      <span class="legend is-unsuccessful">failed or was interrupted</span>
       {zone && <span class="zone">Times are in {zone}.</span>}
     </footer>
   )
