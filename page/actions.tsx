@@ -7,12 +7,13 @@ import { ALL_HOLDERS, type KeyView } from '../src/ui/views.js'
 import { describeRequestError, postAction } from './api.js'
 import { escapeUnprintable, formatTimestamp } from './format.js'
 import { type Action, describeFailure, describeResult, type Notice } from './notices.js'
+import { findAwaitedDate } from './single-run.js'
 
 /** The holders whom an action affects. `holder` has their names. */
 type Target = { token: number; ttlMs: number; holder: string }
 
 /** The action that awaits confirmation. It keeps the holder from when the dialog opened, whatever later polls show. */
-type Confirmation = ({ action: 'stop' | 'free' } & Target) | { action: 'forget' }
+type Confirmation = ({ action: 'stop' | 'free' } & Target) | { action: 'forget' | 'runNow' }
 
 type ActionsProps = { view: KeyView; nowMs: number; onNotice(notice: Notice): void }
 
@@ -21,7 +22,7 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
   const [isBusy, setBusy] = useState(false)
   const { key, kind, holders, limit, schedule, partitions } = row
 
-  const runAction = async (action: Action, target?: Target): Promise<void> => {
+  const runAction = async (action: Action, target?: Partial<Target>): Promise<void> => {
     setBusy(true)
     if (action === 'forget') onNotice({ text: `Checking that no process is using ${key}. This can take 30 seconds.` })
     const holder = target?.token === ALL_HOLDERS ? 'every holder' : (target?.holder ?? '')
@@ -53,6 +54,13 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
   const confirmForHolders = (action: 'stop' | 'free') => target && setConfirmation({ action, ...target })
   const onClose = () => setConfirmation(undefined)
 
+  const awaitedDateMs = findAwaitedDate(schedule, nowMs)
+  const runNow = (): void => {
+    if (awaitedDateMs === undefined) void runAction('runNow')
+    else if (awaitedDateMs <= nowMs) void runAction('backfill', { token: awaitedDateMs })
+    else setConfirmation({ action: 'runNow' })
+  }
+
   return (
     <div class="actions">
       {schedule?.retryableMs !== undefined &&
@@ -63,7 +71,8 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
             isDisabled: isRunRequested,
           },
         )}
-      {schedule && button('Run now', () => runAction('runNow'), { isDisabled: isRunRequested })}
+      {schedule &&
+        button((awaitedDateMs ?? 0) > nowMs ? 'Run now…' : 'Run now', runNow, { isDisabled: isRunRequested })}
       {schedule && (isPaused ? button('Resume', () => runAction('resume')) : button('Pause', () => runAction('pause')))}
       {kind !== 'partition' && (
         <>
@@ -75,6 +84,17 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
       )}
       {kind !== 'lease' &&
         button('Forget…', () => setConfirmation({ action: 'forget' }), { isDisabled: isInUse, isBad: true })}
+      {confirmation?.action === 'runNow' && awaitedDateMs !== undefined && (
+        <ConfirmDialog
+          title={`Run ${escapeUnprintable(key)} before its date?`}
+          verb="Start an extra run"
+          onYes={() => runAction('runNow')}
+          onClose={onClose}
+        >
+          This does not replace its single run, so the job will run again at {formatTimestamp(awaitedDateMs, nowMs)}
+          {isPaused && ' if you resume it before then'}. To run it only once, change its date in the code.
+        </ConfirmDialog>
+      )}
       {confirmation?.action === 'stop' && (
         <ConfirmDialog
           title={`Stop all holders of ${escapeUnprintable(key)}?`}

@@ -17,6 +17,7 @@ const VERBS: Record<Action, string> = {
   stop: 'stop the holder of',
   free: 'release',
   runNow: 'run',
+  backfill: 'run',
   retry: 'retry',
   pause: 'pause',
   resume: 'resume',
@@ -28,6 +29,7 @@ const IS_IN_EFFECT: Record<Action, (view: KeyView) => boolean> = {
   stop: ({ row }) => row.isStopping,
   free: ({ lease }) => lease === undefined,
   runNow: ({ row }) => row.schedule?.requestedMs !== undefined,
+  backfill: ({ row }) => row.schedule?.requestedMs !== undefined,
   retry: ({ row }) => row.schedule?.requestedMs !== undefined,
   pause: ({ row }) => row.schedule?.pausedMs !== undefined,
   resume: ({ row }) => row.schedule?.pausedMs === undefined,
@@ -36,12 +38,13 @@ const IS_IN_EFFECT: Record<Action, (view: KeyView) => boolean> = {
 
 /** `holder` names the processes that the user saw holding the key. */
 export function describeResult(action: Action, isDone: boolean, key: string, holder: string): Notice {
-  const holderChanged = `Nothing was done, because ${holder} no longer holds ${key}. To stop any holder, use "holdfast revoke".`
+  const holderChanged = `Nothing was done, because ${holder} no longer holds ${key}.`
   const texts: Record<Action, [done: string, nothingToDo: string]> = {
     stop: [`Asked ${holder} to stop. A holder notices at its next renewal.`, holderChanged],
     free: [`Took ${key} away from ${holder}.`, holderChanged],
-    // These two need no success message, because key-page.tsx shows a notice for as long as the run is pending.
+    // These three need no success message, because key-page.tsx shows a notice for as long as the run is pending.
     runNow: ['', `A run of ${key} was already requested.`],
+    backfill: ['', `That run of ${key} has already succeeded, or a run was already requested.`],
     retry: ['', `${key} has no run to retry, or a run was already requested.`],
     pause: [`Paused ${key}. Any run in progress will continue.`, `${key} was already paused.`],
     resume: [`Resumed ${key}.`, `${key} was not paused.`],

@@ -17,11 +17,7 @@ type ScheduleProps = { schedule: ScheduleView; nowMs: number }
 
 export function PatternOrDate({ schedule, nowMs }: ScheduleProps) {
   if (schedule.singleRun === undefined) return <PatternText schedule={schedule} />
-  return (
-    <span>
-      once, at <span class="date">{formatTimestamp(schedule.singleRun.dateMs, nowMs)}</span>
-    </span>
-  )
+  return <>once, at {formatTimestamp(schedule.singleRun.dateMs, nowMs)}</>
 }
 
 export function NextRunOrState({ schedule, nowMs }: ScheduleProps) {
@@ -36,4 +32,12 @@ export function NextRunOrState({ schedule, nowMs }: ScheduleProps) {
       <span class={STATE_CLASSES[state]}>{state}</span> {hasMoreToSay && nextRun}
     </>
   )
+}
+
+/** The date of a single run that has not started, provided that it still will start, or can be backfilled. */
+export function findAwaitedDate(schedule: ScheduleView | undefined, nowMs: number): number | undefined {
+  if (schedule?.singleRun === undefined) return undefined
+  const { state, dateMs } = schedule.singleRun
+  const isAwaited = state === 'dropped' ? dateMs <= nowMs : state === 'waiting' && schedule.nextMs !== undefined
+  return isAwaited ? dateMs : undefined
 }
