@@ -330,6 +330,20 @@ const INCIDENTS: Incident[] = [
     alerts: ['HoldfastRunMissed billing'],
   },
   {
+    title: 'a single run whose name has already run for another date',
+    async play(fleet) {
+      const launchAt = (ms: number) => fleet.launch((leases) => leases.schedule('sale', new Date(ms), () => {}))
+      const worker = launchAt(fleet.clock.wallMs())
+      await fleet.runMinutes(1)
+      await fleet.advanceUntilSettled(worker.leases.close())
+
+      launchAt(fleet.clock.wallMs() + 60 * MINUTE_MS)
+      await fleet.runMinutes(7)
+    },
+    problems: ['Run missed sale'],
+    alerts: ['HoldfastRunMissed sale'],
+  },
+  {
     title: 'tasks whose only worker has stopped',
     async play(fleet) {
       const worker = fleet.launch(startAllTaskKinds)
