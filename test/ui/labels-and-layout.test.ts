@@ -22,7 +22,7 @@ it('the row of a partitioned job lists its owners under "Held by", and leaves th
   expect(await row.getByRole('cell').allInnerTexts()).toEqual(['orders 12 partitions', owners, '', '', ''])
 })
 
-it('a stuck key shows that it is being renewed, and counts down to its expiry only while the store is down', async () => {
+it('a stuck key shows its last renewal, and counts down to its expiry only while the store is down', async () => {
   const { clock, store, leases, openPage } = createUiFixture()
   await leases.acquire('invoice:42', { ttlMs: 30_000 })
   void createLeases({ store, clock }).acquire('invoice:42', { waitMs: 3_600_000 })
@@ -32,7 +32,7 @@ it('a stuck key shows that it is being renewed, and counts down to its expiry on
   await page.getByRole('link', { name: /^Key stuck/ }).click()
   await page.getByText('Fencing token').waitFor()
   const facts = await page.locator('.facts').ariaSnapshot()
-  expect(facts).toContain('being renewed')
+  expect(facts).toMatch(/renewed \d+ s ago/)
   expect(facts).not.toMatch(/expires in/i)
 
   vi.spyOn(store, 'list').mockImplementation(() => {

@@ -48,7 +48,7 @@ it('while a listing hangs, the state is unknown before any error is reported, an
   await lease.release()
   thawed.resolve()
   await clock.advance(1_000)
-  await page.goto(`${page.url()}#key=import`)
+  await page.goto(new URL('#key=import', page.url()).href)
   await page.getByRole('cell', { name: /^unknown/ }).waitFor()
 })
 

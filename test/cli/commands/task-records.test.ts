@@ -50,8 +50,8 @@ it('show says which process owns which partitions, and which have no owner', asy
   await waitUntil('each member owns two partitions', () => memberA.owned.length === 2 && memberB.owned.length === 2)
 
   const { stdout } = await workspace.holdfast('show', 'orders')
-  expect(stdout).toContain(`owner        a: ${memberA.owned.join(', ')}\n`)
-  expect(stdout).toContain(`owner        b: ${memberB.owned.join(', ')}\n`)
+  expect(stdout).toContain(`owner        a: partitions ${memberA.owned.join(', ')}\n`)
+  expect(stdout).toContain(`owner        b: partitions ${memberB.owned.join(', ')}\n`)
   expect(JSON.parse((await workspace.holdfast('show', 'orders', '--json')).stdout)).toEqual({
     key: 'orders',
     members: expect.arrayContaining(['a', 'b']),
@@ -64,7 +64,7 @@ it('show says which process owns which partitions, and which have no owner', asy
 
   await Promise.all([memberA.stop(), memberB.stop()])
   expect((await workspace.holdfast('show', 'orders')).stdout).toBe(
-    'key          orders\npartitions   4\nno owner     0, 1, 2, 3\n',
+    'key          orders\npartitions   4\nno owner     partitions 0, 1, 2, 3\n',
   )
 })
 
@@ -74,7 +74,29 @@ it('show keeps two owners of partitions apart even if they have the same name, a
   await waitUntil('each member owns two partitions', () => members.every(({ owned }) => owned.length === 2))
 
   const { stdout } = await workspace.holdfast('show', 'orders')
-  for (const { owned } of members) expect(stdout).toContain(`owner        app:1: ${owned.join(', ')}\n`)
+  for (const { owned } of members) expect(stdout).toContain(`owner        app:1: partitions ${owned.join(', ')}\n`)
 
   await Promise.all(members.map((member) => member.stop()))
+})
+
+it('check and show report a dropped single run, and the command that they print runs it', async () => {
+  const workspace = createWorkspace()
+  const date = new Date('2020-06-01T09:00Z')
+  const scheduledTimes: Date[] = []
+  const startWorker = () =>
+    createClient(workspace, 'a').schedule('launch', date, ({ scheduledFor }) => void scheduledTimes.push(scheduledFor))
+  const show = async () => (await workspace.holdfast('show', 'launch')).stdout
+  const worker = startWorker()
+  await waitUntil('the run is dropped', async () => /none \(dropped\).*within maxLateMs/s.test(await show()))
+  await worker.stop()
+
+  const { code, stdout } = await workspace.holdfast('check')
+  expect(code).toBe(1)
+  await workspace.holdfast(...(/run-now launch .*/.exec(stdout)?.[0].split(' ') ?? []))
+  // A new worker reads the request at once, whereas a running one polls for it.
+  startWorker()
+
+  await waitUntil('the run is done', async () => (await show()).includes('none (done)'))
+  expect(scheduledTimes).toEqual([date])
+  expect((await workspace.holdfast('check')).code).toBe(0)
 })

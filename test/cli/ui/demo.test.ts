@@ -113,7 +113,7 @@ it('ui --demo shows its staged problems, is accessible and usable by keyboard, a
 
   // The stuck key can be force released, after typing its name in a dialog.
   await page.goto(`${url}#key=invoice:42`)
-  await page.getByText('The holder is alive but has not finished').waitFor()
+  await page.getByText('Check whether the holder is still running').waitFor()
   await page.getByText('waiting for the payment provider').waitFor()
   await tabTo(page, 'Force release')
   await page.keyboard.press('Enter')
