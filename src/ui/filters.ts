@@ -3,7 +3,6 @@ import { getOrInsert } from '../core/maps.js'
 import type { FailedRun, ListFilter, RetryBatch, Row, ScheduleState } from './views.js'
 
 const ERRORS_MAX = 50
-const BATCHES_MAX = 10
 const RUNS_PER_BATCH_MAX = 1_000
 
 /** `failed` and `missed` follow the problems, so that their counts agree with `holdfast check`. */
@@ -68,5 +67,4 @@ export function buildRetryBatches(rows: readonly Row[]): RetryBatch[] {
   return [...runsBySet]
     .map(([set, runs]) => ({ set, count: runs.length, runs: runs.slice(0, RUNS_PER_BATCH_MAX) }))
     .sort((a, b) => b.count - a.count)
-    .slice(0, BATCHES_MAX)
 }
