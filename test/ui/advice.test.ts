@@ -65,5 +65,5 @@ it('partitions without an owner are named as partitions, so that they do not rea
 
   const page = await openPage('#key=orders')
 
-  await expect.poll(() => page.locator('.facts').innerText()).toMatch(/partitions 0–1\s+No owner\s+partition 2/)
+  expect(await page.locator('.facts').innerText()).toMatch(/partitions 0–1\s+No owner\s+partition 2/)
 })
