@@ -19,8 +19,9 @@ function readParams(): URLSearchParams {
 function writeParams(change: Record<string, string>, state: { defaultRange: string } | null = null): void {
   const entries = Object.entries({ ...Object.fromEntries(readParams()), ...change })
   const params = new URLSearchParams(entries.filter(([, value]) => value !== ''))
-  // Replacing the entry keeps each typed letter out of the browser's history.
-  history.replaceState(state, '', `${location.href.split('#')[0]}#${params}`)
+  // Replacing the entry keeps each typed letter out of the browser's history. The URL is relative, because
+  // `location.href` lacks the user and password of the page's address, and the browser rejects that as another URL.
+  history.replaceState(state, '', `#${params}`)
   if (!params.has('key')) listHref = currentHref()
 }
 
