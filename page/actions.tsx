@@ -1,94 +1,98 @@
-// The action buttons on a key's page, and their confirmation dialogs. A request to stop a holder or release a key
-// includes the fencing token that the user saw, so that the server can ignore it if the holder has changed since.
+// The action buttons on a key's page, and their confirmation dialogs. Each request names the target that the user saw,
+// such as a holder's fencing token or a failed run, so that the server can refuse it if the target has changed since.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
+import { identifyTarget, type TaskAction } from '../src/tasks/action-targets.js'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
-import { ALL_HOLDERS, type KeyView } from '../src/ui/views.js'
+import { ALL_HOLDERS, type KeyView, type LeaseAction } from '../src/ui/views.js'
 import { describeRequestError, postAction } from './api.js'
 import { escapeUnprintable, formatTimestamp } from './format.js'
-import { type Action, describeFailure, describeResult, type Notice } from './notices.js'
+import { describeFailure, describeResult, type Notice } from './notices.js'
 import { findAwaitedDate } from './single-run.js'
 
-/** The holders whom an action affects. `holder` has their names. */
-type Target = { token: number; ttlMs: number; holder: string }
+/** A button that a poll has just put in the place of another ignores clicks, which were meant for its predecessor. */
+const SETTLE_MS = 500
 
-/** The action that awaits confirmation. It keeps the holder from when the dialog opened, whatever later polls show. */
-type Confirmation = ({ action: 'stop' | 'free' } & Target) | { action: 'forget' | 'runNow' }
+/** The holders whom an action affects. `holder` has their names. */
+type Holders = { token: number; ttlMs: number; holder: string }
+
+/** An action and its target. A dialog keeps the request from when it opened, whatever later polls show. */
+type Request = ({ action: LeaseAction } & Holders) | { action: TaskAction; token: string; holder?: undefined }
 
 type ActionsProps = { view: KeyView; nowMs: number; onNotice(notice: Notice): void }
 
-export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps) {
-  const [confirmation, setConfirmation] = useState<Confirmation>()
+export function Actions({ view: { row, lease, task }, nowMs, onNotice }: ActionsProps) {
+  const [confirmation, setConfirmation] = useState<Request>()
   const [isBusy, setBusy] = useState(false)
   const { key, kind, holders, limit, schedule, partitions } = row
+  const isShown = useRef(false)
+  useEffect(() => {
+    isShown.current = true
+  }, [])
 
-  const runAction = async (action: Action, target?: Partial<Target>): Promise<void> => {
+  const send = async ({ action, token, holder = '' }: Request): Promise<void> => {
     setBusy(true)
     if (action === 'forget') onNotice({ text: `Checking that no process is using ${key}. This can take 30 seconds.` })
-    const holder = target?.token === ALL_HOLDERS ? 'every holder' : (target?.holder ?? '')
-    const notice = await postAction(action, key, target?.token).then(
-      (isDone) => describeResult(action, isDone, key, isDone ? holder : (target?.holder ?? '')),
+    const name = action === 'stop' || action === 'free' ? action : (`${action}AsSeen` as const)
+    const notice = await postAction(name, key, token).then(
+      (isDone) => describeResult(action, isDone, key, isDone && token === ALL_HOLDERS ? 'every holder' : holder),
       (error: unknown) => describeFailure(action, key, describeRequestError(error)),
     )
     setBusy(false)
     onNotice(notice)
   }
-  const button = (text: string, onClick: () => void, { isDisabled = false, isBad = false } = {}) => (
-    <button
-      type="button"
-      class={isBad ? 'is-bad' : ''}
-      disabled={isDisabled}
-      aria-disabled={isBusy || isDisabled}
-      onClick={isBusy ? undefined : onClick}
-    >
-      {text}
-    </button>
+  // The `key` makes a new target a new button, which does not inherit the focus or a click that has begun.
+  const sendButton = (text: string, request: Request | undefined) => (
+    <ActionButton
+      key={`${request?.action} ${request?.token ?? text}`}
+      text={text}
+      isBusy={isBusy}
+      isNew={isShown.current}
+      onClick={request && (() => send(request))}
+    />
+  )
+  const confirmButton = (text: string, request: Request | undefined, { isBad = false } = {}) => (
+    <ActionButton text={text} isBusy={isBusy} isBad={isBad} onClick={request && (() => setConfirmation(request))} />
   )
 
   const isInUse = holders.length > 0 || (partitions?.owners.length ?? 0) > 0
   const isPaused = schedule?.pausedMs !== undefined
-  const isRunRequested = schedule?.requestedMs !== undefined
-  const holder = holders.map(({ holder }) => holder).join(', ')
   const isSemaphore = limit > 1
-  const target = lease && { token: isSemaphore ? ALL_HOLDERS : lease.token, ttlMs: lease.ttlMs, holder }
-  const confirmForHolders = (action: 'stop' | 'free') => target && setConfirmation({ action, ...target })
+  const holder = holders.map(({ holder }) => holder).join(', ')
+  const forHolders = (action: LeaseAction): Request | undefined =>
+    lease && { action, token: isSemaphore ? ALL_HOLDERS : lease.token, ttlMs: lease.ttlMs, holder }
+  const forTask = (action: TaskAction): Request => ({ action, token: identifyTarget(action, task) })
+  const forRun = (action: TaskAction) => (schedule?.requestedMs === undefined ? forTask(action) : undefined)
   const onClose = () => setConfirmation(undefined)
 
   const awaitedDateMs = findAwaitedDate(schedule, nowMs)
-  const runNow = (): void => {
-    if (awaitedDateMs === undefined) void runAction('runNow')
-    else if (awaitedDateMs <= nowMs) void runAction('backfill', { token: awaitedDateMs })
-    else setConfirmation({ action: 'runNow' })
+  const runNowButton = () => {
+    if (awaitedDateMs === undefined) return sendButton('Run now', forRun('runNow'))
+    if (awaitedDateMs <= nowMs) return sendButton('Run now', forRun('backfill'))
+    return confirmButton('Run now…', forRun('runNow'))
   }
 
   return (
-    <div class="actions">
+    // biome-ignore lint/a11y/useSemanticElements: These are no fields of a form.
+    <div class="actions" role="group" aria-label="Actions">
       {schedule?.retryableMs !== undefined &&
-        button(
-          `Retry the run scheduled for ${formatTimestamp(schedule.retryableMs, nowMs)}`,
-          () => runAction('retry'),
-          {
-            isDisabled: isRunRequested,
-          },
-        )}
-      {schedule &&
-        button((awaitedDateMs ?? 0) > nowMs ? 'Run now…' : 'Run now', runNow, { isDisabled: isRunRequested })}
-      {schedule && (isPaused ? button('Resume', () => runAction('resume')) : button('Pause', () => runAction('pause')))}
+        sendButton(`Retry the run scheduled for ${formatTimestamp(schedule.retryableMs, nowMs)}`, forRun('retry'))}
+      {schedule && runNowButton()}
+      {schedule && (isPaused ? sendButton('Resume', forTask('resume')) : sendButton('Pause', forTask('pause')))}
       {kind !== 'partition' && (
         <>
           {isSemaphore
-            ? button('Ask all to stop…', () => confirmForHolders('stop'))
-            : button('Ask to stop', () => runAction('stop', target), { isDisabled: !lease })}
-          {button('Force release…', () => confirmForHolders('free'), { isDisabled: !lease, isBad: true })}
+            ? confirmButton('Ask all to stop…', forHolders('stop'))
+            : sendButton('Ask to stop', forHolders('stop'))}
+          {confirmButton('Force release…', forHolders('free'), { isBad: true })}
         </>
       )}
-      {kind !== 'lease' &&
-        button('Forget…', () => setConfirmation({ action: 'forget' }), { isDisabled: isInUse, isBad: true })}
+      {kind !== 'lease' && confirmButton('Forget…', isInUse ? undefined : forTask('forget'), { isBad: true })}
       {confirmation?.action === 'runNow' && awaitedDateMs !== undefined && (
         <ConfirmDialog
           title={`Run ${escapeUnprintable(key)} before its date?`}
           verb="Start an extra run"
-          onYes={() => runAction('runNow')}
+          onYes={() => send(confirmation)}
           onClose={onClose}
         >
           This does not replace its single run, so the job will run again at {formatTimestamp(awaitedDateMs, nowMs)}
@@ -99,7 +103,7 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
         <ConfirmDialog
           title={`Stop all holders of ${escapeUnprintable(key)}?`}
           verb="Ask all to stop"
-          onYes={() => runAction('stop', confirmation)}
+          onYes={() => send(confirmation)}
           onClose={onClose}
         >
           {describeAllHolders(confirmation)}
@@ -111,7 +115,7 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
           onClose={onClose}
           title={`Force release ${escapeUnprintable(key)}?`}
           verb="Release the key"
-          onYes={() => runAction('free', confirmation)}
+          onYes={() => send(confirmation)}
         >
           {confirmation.token === ALL_HOLDERS
             ? `${describeAllHolders(confirmation)} Each`
@@ -126,7 +130,7 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
           onClose={onClose}
           title={`Forget ${escapeUnprintable(key)}?`}
           verb="Delete its records"
-          onYes={() => runAction('forget')}
+          onYes={() => send(confirmation)}
         >
           Do this only after you have removed it from the code. Nothing is deleted while a running process uses it, but
           a stopped worker looks the same as a removed job. If that worker starts again, the job returns without its
@@ -137,7 +141,38 @@ export function Actions({ view: { row, lease }, nowMs, onNotice }: ActionsProps)
   )
 }
 
-const describeAllHolders = ({ holder }: Target): string =>
+interface ActionButtonProps {
+  text: string
+  isBusy: boolean
+  isBad?: boolean
+  /** Whether it appears while the user is already looking at the page. */
+  isNew?: boolean
+  /** Undefined disables the button. */
+  onClick: (() => void) | undefined
+}
+
+function ActionButton({ text, isBusy, isBad = false, isNew = false, onClick }: ActionButtonProps) {
+  const [isSettled, setSettled] = useState(!isNew)
+  useEffect(() => {
+    const timer = setTimeout(() => setSettled(true), SETTLE_MS)
+    return () => clearTimeout(timer)
+  }, [])
+
+  const isReady = isSettled && !isBusy && onClick !== undefined
+  return (
+    <button
+      type="button"
+      class={isBad ? 'is-bad' : ''}
+      disabled={onClick === undefined}
+      aria-disabled={!isReady}
+      onClick={isReady ? onClick : undefined}
+    >
+      {text}
+    </button>
+  )
+}
+
+const describeAllHolders = ({ holder }: Holders): string =>
   `This affects ${escapeUnprintable(holder)}, and any process that becomes a holder before you confirm.`
 
 interface ConfirmDialogProps {
@@ -155,6 +190,8 @@ function ConfirmDialog({ textToType = '', title, verb, children, onYes, onClose 
   const [typedKey, setTypedKey] = useState('')
   useEffect(() => dialog.current?.showModal(), [])
 
+  // Characters that look the same count as equal, such as a space and a no-break space.
+  const isConfirmed = typedKey.normalize('NFKC') === textToType.normalize('NFKC')
   const submit = (event: Event) => {
     event.preventDefault()
     dialog.current?.close()
@@ -172,6 +209,7 @@ function ConfirmDialog({ textToType = '', title, verb, children, onYes, onClose 
             <input
               value={typedKey}
               autocomplete="off"
+              autocapitalize="off"
               onInput={({ currentTarget }) => setTypedKey(currentTarget.value)}
             />
           </label>
@@ -180,7 +218,7 @@ function ConfirmDialog({ textToType = '', title, verb, children, onYes, onClose 
           <button type="button" onClick={() => dialog.current?.close()}>
             Cancel
           </button>
-          <button type="submit" class="is-bad" disabled={typedKey !== textToType}>
+          <button type="submit" class="is-bad" disabled={!isConfirmed}>
             {verb}
           </button>
         </div>

@@ -2,7 +2,7 @@
 // large, and the server can skip each schedule that has changed since the user saw it.
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { formatCount } from '../src/tasks/health/format.js'
-import type { FailedRun, RetryBatch } from '../src/ui/views.js'
+import type { FailedRun, ListFilter, RetryBatch } from '../src/ui/views.js'
 import { describeRequestError, postAction } from './api.js'
 import { escapeUnprintable, formatTimestamp, linkTo, withCommas } from './format.js'
 
@@ -16,18 +16,25 @@ const CAUTION =
 type Outcome = { readonly is: 'requested' | 'skipped' } | { readonly is: 'unconfirmed'; readonly failure: string }
 type Outcomes = ReadonlyMap<FailedRun, Outcome>
 
-type BatchRetryProps = { batches: readonly RetryBatch[]; isDisabled: boolean; nowMs: number }
+type BatchRetryProps = { batches: readonly RetryBatch[]; filter: ListFilter; isDisabled: boolean; nowMs: number }
 
-export function BatchRetry({ batches, isDisabled, nowMs }: BatchRetryProps) {
+export function BatchRetry({ batches, filter, isDisabled, nowMs }: BatchRetryProps) {
   // The dialog keeps the batch from when it opened, whatever later polls show.
   const [chosenBatch, setChosenBatch] = useState<RetryBatch>()
+  // The set's page gets the same filter, so that its button covers the same runs.
+  const filterParams = (['search', 'state', 'error'] as const)
+    .filter((name) => filter[name] !== '')
+    .map((name) => `&${name}=${encodeURIComponent(filter[name])}`)
+  const isNarrowed = filter.search.trim() + filter.error !== '' || !['', 'failed'].includes(filter.state)
+
   return (
     <>
       {batches.map((batch) => (
         <p key={batch.set} class="more has-buttons">
           <span>
-            The set <a href={linkTo(batch.set)}>{escapeUnprintable(batch.set)}</a> has {withCommas(batch.count)} failed{' '}
-            {batch.count === 1 ? 'run' : 'runs'} to retry.
+            The set <a href={linkTo(batch.set) + filterParams.join('')}>{escapeUnprintable(batch.set)}</a> has{' '}
+            {withCommas(batch.count)} failed {batch.count === 1 ? 'run' : 'runs'} to retry
+            {isNarrowed && ' under this filter'}.
           </span>
           <button type="button" disabled={isDisabled} onClick={() => setChosenBatch(batch)}>
             Retry {batch.count > batch.runs.length && 'the first '}

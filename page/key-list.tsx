@@ -1,5 +1,6 @@
 // The list of keys with its search, filters and pages. The start page shows it for all keys, and the page of a schedule
 // set for the set's schedules.
+import { useRef } from 'preact/hooks'
 import { NO_TASKS_HINT } from '../src/tasks/health/format.js'
 import {
   type ListFilter,
@@ -11,6 +12,7 @@ import {
 } from '../src/ui/views.js'
 import { type PollResult, usePolledView } from './api.js'
 import { BatchRetry } from './batch-retry.js'
+import { focusContainer } from './focus.js'
 import { escapeUnprintable, linkTo, withCommas } from './format.js'
 import { KeyTables } from './key-tables.js'
 import { type Route, useRestoredPosition } from './navigation.js'
@@ -48,13 +50,22 @@ export function KeyList({ view, filter, route, queryId, isLoading, nowMs }: Poll
   // An older server ignores these filters, so its rows are not the ones that they select.
   const isFilterIgnored = view.stateCounts === undefined && filter.state + filter.error + filter.set !== ''
   const rows = isFilterIgnored ? [] : view.rows
+  const hasPages = isCutOff && !isFilterIgnored
+
+  const section = useRef<HTMLElement>(null)
+  const returnToTop = (): void => {
+    if (section.current === null) return
+    section.current.scrollIntoView()
+    focusContainer(section.current)
+  }
 
   return (
-    <section class="card" aria-label="Keys">
+    <section ref={section} class="card" aria-label="Keys">
       <Filters view={view} filter={filter} route={route} />
-      <BatchRetry batches={view.retryBatches ?? []} isDisabled={isLoading} nowMs={nowMs} />
-      {isCutOff && !isFilterIgnored && <Pager view={view} route={route} />}
+      <BatchRetry batches={view.retryBatches ?? []} filter={filter} isDisabled={isLoading} nowMs={nowMs} />
+      {hasPages && <Pager view={view} route={route} text={describeRows(view)} />}
       {rows.length > 0 && <KeyTables rows={rows} range={range} isCutOff={isCutOff} queryId={queryId} />}
+      {hasPages && <Pager view={view} route={route} text={describePage(view)} onTurn={returnToTop} />}
       {isFilterIgnored && <p class="empty">An older server has answered, which does not support this filter.</p>}
       {rows.length === 0 && !isFilterIgnored && <EmptyList view={view} filter={filter} />}
     </section>
@@ -70,6 +81,7 @@ function Filters({ view, filter, route }: ListProps) {
   // The chosen error keeps its tab after its last schedule has recovered.
   const errorTabs = new Map(errorCounts)
   if (filter.error !== '' && !errorTabs.has(filter.error)) errorTabs.set(filter.error, 0)
+  const unlistedCount = errorCounts.reduce((rest, [, count]) => rest - count, stateCounts.failed ?? 0)
 
   // A choice resets the narrower choices that follow it.
   const RESETS = { kind: { state: '', error: '' }, state: { error: '' }, error: {} }
@@ -88,8 +100,8 @@ function Filters({ view, filter, route }: ListProps) {
     <div class="tools">
       <input
         type="search"
-        aria-label="Find a key or a process"
-        placeholder="Find a key or a process"
+        aria-label="Find a key, process or error"
+        placeholder="Find a key, process or error"
         value={filter.search}
         onInput={({ currentTarget }) => route.update({ search: currentTarget.value, offset: '' })}
       />
@@ -111,28 +123,40 @@ function Filters({ view, filter, route }: ListProps) {
           {[...errorTabs].map(([error, count]) => renderTab('error', error, error, count))}
         </div>
       )}
+      {filter.state === 'failed' && unlistedCount > 0 && (
+        <span class="quiet">
+          The errors of {withCommas(unlistedCount)} more {unlistedCount === 1 ? 'schedule' : 'schedules'} are not
+          listed. To select similar errors, search for a part of their text.
+        </span>
+      )}
     </div>
   )
 }
 
-function Pager({ view: { offset = 0, rows, matches, polledMs }, route }: Omit<ListProps, 'filter'>) {
+function describeRows({ offset = 0, rows, matches, polledMs }: ListView): string {
+  const start = offset === 0 ? 'First ' : `${withCommas(offset + 1)}–`
+  return `${start}${withCommas(offset + rows.length)} of ${withCommas(matches)}${polledMs === undefined ? ' read so far' : ''}.`
+}
+
+const describePage = ({ offset = 0, matches }: ListView): string =>
+  `Page ${offset / ROWS_PER_PAGE + 1} of ${withCommas(Math.ceil(matches / ROWS_PER_PAGE))}.`
+
+type PagerProps = Omit<ListProps, 'filter'> & { text: string; onTurn?: () => void }
+
+function Pager({ view: { offset = 0, matches }, route, text, onTurn }: PagerProps) {
+  const turnTo = (target: number): void => {
+    route.update({ offset: String(target || '') })
+    onTurn?.()
+  }
   const renderButton = (name: string, target: number) => (
-    <button
-      type="button"
-      disabled={target < 0 || target >= matches}
-      onClick={() => route.update({ offset: String(target || '') })}
-    >
+    <button type="button" disabled={target < 0 || target >= matches} onClick={() => turnTo(target)}>
       {name}
     </button>
   )
 
   return (
     <p class="more has-buttons">
-      <span>
-        {offset === 0 ? 'First ' : `${withCommas(offset + 1)}–`}
-        {withCommas(offset + rows.length)} of {withCommas(matches)}
-        {polledMs === undefined && ' read so far'}.
-      </span>
+      <span>{text}</span>
       {renderButton('Previous', offset - ROWS_PER_PAGE)}
       {renderButton('Next', offset + ROWS_PER_PAGE)}
     </p>
@@ -145,7 +169,7 @@ function EmptyList({ view, filter }: Omit<ListProps, 'route'>) {
   if (search) {
     return (
       <p class="empty">
-        No key or process with this name was seen.{' '}
+        No key or process with this name was seen, and no schedule has this error.{' '}
         <a href={linkTo(search)}>Look up {escapeUnprintable(search)} in the store</a>
       </p>
     )

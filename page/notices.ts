@@ -39,19 +39,26 @@ const IS_IN_EFFECT: Record<Action, (view: KeyView) => boolean> = {
 /** `holder` names the processes that the user saw holding the key. */
 export function describeResult(action: Action, isDone: boolean, key: string, holder: string): Notice {
   const holderChanged = `Nothing was done, because ${holder} no longer holds ${key}.`
+  const pauseChanged = `Nothing was done, because ${key} was paused or resumed in the meantime.`
   const texts: Record<Action, [done: string, nothingToDo: string]> = {
     stop: [`Asked ${holder} to stop. A holder notices at its next renewal.`, holderChanged],
     free: [`Took ${key} away from ${holder}.`, holderChanged],
     // These three need no success message, because key-page.tsx shows a notice for as long as the run is pending.
-    runNow: ['', `A run of ${key} was already requested.`],
-    backfill: ['', `That run of ${key} has already succeeded, or a run was already requested.`],
-    retry: ['', `${key} has no run to retry, or a run was already requested.`],
-    pause: [`Paused ${key}. Any run in progress will continue.`, `${key} was already paused.`],
-    resume: [`Resumed ${key}.`, `${key} was not paused.`],
-    forget: [`Deleted the records of ${key}.`, `${key} has no records.`],
+    runNow: ['', `No run was added, because another run of ${key} was requested in the meantime.`],
+    backfill: ['', `No run was added, because that run of ${key} has been made up for, or another run is pending.`],
+    retry: [
+      '',
+      `No retry was added, because that run of ${key} has been repeated or has left the history, or another run is pending.`,
+    ],
+    pause: [`Paused ${key}. Any run in progress will continue.`, pauseChanged],
+    resume: [`Resumed ${key}.`, pauseChanged],
+    forget: [
+      `Deleted the records of ${key}.`,
+      `Nothing was deleted, because ${key} has changed or was forgotten in the meantime.`,
+    ],
   }
   // A released key can have its next holder at once, so that notice goes only with time.
-  const followsState = isDone ? action !== 'free' : action === 'pause' || action === 'resume'
+  const followsState = isDone && action !== 'free'
   return { text: texts[action][isDone ? 0 : 1], appliesTo: followsState ? IS_IN_EFFECT[action] : () => true }
 }
 

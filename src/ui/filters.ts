@@ -20,16 +20,19 @@ const errorOf = ({ schedule }: Row): string => schedule?.error ?? 'No error was 
 export const isOwnedBySet = ({ kind, key }: Row, set: string): boolean =>
   kind === 'schedule' && key.startsWith(`${set}:`)
 
-/** `endedKeys` are locks that are no longer in use. They appear only in search results. */
+/**
+ * The search also covers errors, because errors that contain a tenant's id cannot be selected by their whole text.
+ * `endedKeys` are locks that are no longer in use. They appear only in search results.
+ */
 export function applyFilter(allRows: readonly Row[], endedKeys: readonly string[], filter: ListFilter) {
   const { kind, state, error, set } = filter
   const search = filter.search.trim().toLowerCase()
-  const matchesSearch = (name: string): boolean => name.toLowerCase().includes(search)
+  const matchesSearch = (text: string): boolean => text.toLowerCase().includes(search)
   const foundRows = allRows.filter(
     (row) =>
       (kind === '' || row.kind === kind) &&
       (set === '' || isOwnedBySet(row, set)) &&
-      (matchesSearch(row.key) || listProcessNames(row).some(matchesSearch)),
+      [row.key, row.schedule?.error ?? '', ...listProcessNames(row)].some(matchesSearch),
   )
 
   const rowsByState = new Map(Object.entries(STATE_TESTS).map(([name, test]) => [name, foundRows.filter(test)]))

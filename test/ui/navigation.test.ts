@@ -7,7 +7,7 @@ it("a reload keeps the search, the state, the error, the page and a timeline's r
   const { openPage } = await createOutage(120)
   const page = await openPage()
   await page.getByRole('searchbox').fill('sync')
-  for (const name of ['Failed 120', 'Error: 503 119', 'Next']) await page.getByRole('button', { name }).click()
+  for (const name of ['Failed 120', 'Error: 503 119', 'Next']) await page.getByRole('button', { name }).first().click()
 
   await page.reload()
   await page.getByText('101–119 of 119.').waitFor()
