@@ -8,6 +8,7 @@ import { singleFlight } from '../core/single-flight.js'
 import { waitAtMost } from '../core/time-limit.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { HealthReader, storeDownSnapshot } from '../tasks/health/health-reader.js'
+import { buildTaskStatus } from '../tasks/health/records.js'
 import type { HealthSnapshot } from '../tasks/health/status.js'
 import { StoreHistory } from './history.js'
 
@@ -114,6 +115,16 @@ export class Poller {
     const record = await caller.run('an inspection', INSPECT_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
     this.history.observe(key, record ?? undefined, this.now())
     return record ?? undefined
+  }
+
+  /** Updates a task in `health` after `inspect` has read its records, so that its problems follow an action at once. */
+  rebuildTaskStatus(name: string): void {
+    const { health, history } = this
+    if (health === undefined) return
+    const tasks = health.tasks.flatMap((task) =>
+      task.key === name ? (buildTaskStatus(name, history.recordOf, health.nowMs) ?? []) : task,
+    )
+    this.health = { ...health, tasks }
   }
 
   readonly #pollAndReschedule = singleFlight(async (): Promise<void> => {
