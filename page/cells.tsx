@@ -87,6 +87,8 @@ export function NextRunText({ schedule, nowMs }: { schedule: ScheduleView; nowMs
 
 export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: ScheduleView; nowMs: number }) {
   const isPaused = schedule.pausedMs !== undefined
+  // The stored time fell into a pause, and stays until a worker notices the resume.
+  if (!isPaused && dueMs <= (schedule.resumedMs ?? 0)) return <span class="quiet">resumed, waiting for a worker</span>
   if (nowMs - dueMs > OVERDUE_AFTER_MS && !isPaused) {
     return (
       <>

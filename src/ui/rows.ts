@@ -9,6 +9,7 @@ import { buildTaskStatus, findSetName, partitionCount, resolveTaskName } from '.
 import { inferSingleRun } from '../tasks/health/single-run.js'
 import type { ScheduleStatus, TaskStatus } from '../tasks/health/status.js'
 import { findRunForTerm, type KeyHistory, type StoreHistory } from './history.js'
+import { compareKeys } from './key-order.js'
 import type {
   KeyCommands,
   PartitionsView,
@@ -54,7 +55,7 @@ export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[];
       urgencyRank(a.problems[0]) - urgencyRank(b.problems[0]) ||
       KIND_ORDER.indexOf(a.kind) - KIND_ORDER.indexOf(b.kind) ||
       waitersFirstRank(a) - waitersFirstRank(b) ||
-      (a.key < b.key ? -1 : 1),
+      compareKeys(a.key, b.key),
   )
   return { current, ended }
 }
@@ -154,11 +155,11 @@ function getPartitionHistories(history: StoreHistory, name: string): (KeyHistory
 }
 
 function buildScheduleView(status: ScheduleStatus, history: StoreHistory, nowMs: number): ScheduleView {
-  const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = status
+  const { runs, pattern, timezone, nextMs, pausedMs, resumedMs, requestedMs, retryMs, retryableMs } = status
   const { nextAttemptMs, mayWaitForPermit, isRemoved } = status
   const permitFields = mayWaitForPermit && { mayWaitForPermit, waitingRun: inferRunAwaitingPermit(status, nowMs) }
   const nextRunFields = { nextMs, nextAttemptMs, ...permitFields, ...(isRemoved && { isRemoved }) }
-  const requestFields = { pausedMs, requestedMs, retryMs, retryableMs }
+  const requestFields = { pausedMs, resumedMs, requestedMs, retryMs, retryableMs }
   const set = findSetName(status.key, history.recordOf)
   const failure = runs.find(({ outcome }) => outcome !== 'ok' && outcome !== 'running')
   const error = status.failuresInARow > 0 || failure === runs[0] ? failure?.error : undefined
@@ -176,5 +177,5 @@ function buildPartitionsView(histories: readonly (KeyHistory | undefined)[]): Pa
   }
 
   const owners = [...partitionsByOwner].map(([holder, partitions]) => ({ holder, partitions }))
-  return { count: histories.length, owners: owners.sort((a, b) => (a.holder < b.holder ? -1 : 1)), unowned }
+  return { count: histories.length, owners: owners.sort((a, b) => compareKeys(a.holder, b.holder)), unowned }
 }
