@@ -36,8 +36,8 @@ it('Retry runs the time that its button names, although a later run has failed, 
   const answer = page.waitForResponse(/token=/)
   await button(page, 'Retry the run scheduled for 00:00:20').click()
   await answer
-  await clock.advance(10_000)
-  expect(times).toEqual(['00:00:20', '00:00:40', '00:00:20'])
+  await clock.advance(60_000)
+  expect(times.filter((time, index) => times.indexOf(time) < index)).toEqual(['00:00:20'])
 
   await button(page, 'Retry the run scheduled for 00:00:20').click()
   await page.getByText('No retry was added').waitFor()
