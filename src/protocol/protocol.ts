@@ -151,8 +151,16 @@ export function withdraw(state: KeyState, claim: string, nowMs: number, rules: S
   return freed(forget(state, claim, nowMs, rules, revoked), undefined, nowMs)
 }
 
-/** Revokes all current holders. The answer says whether there were any. */
-export function revoke(state: KeyState, force: boolean, nowMs: number, rules: StoreRules): KeyTransition<boolean> {
+/** Revokes all current holders, unless the key has left `onlyClaim`. The answer says whether there were any. */
+export function revoke(
+  state: KeyState,
+  force: boolean,
+  nowMs: number,
+  rules: StoreRules,
+  onlyClaim?: string,
+): KeyTransition<boolean> {
+  if (onlyClaim !== undefined && !(isHeldExclusively(state, nowMs) && state.claim === onlyClaim))
+    return { state, answer: false }
   const holders = holdersOf(state, nowMs)
   if (holders.length === 0) return { state, answer: false }
 

@@ -159,6 +159,22 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
     })
   })
 
+  it.each([false, true])('a revocation for one claim spares the next holder, with force: %s', async (force) => {
+    const key = `handover-${force}`
+    const [first, second] = clients as [OperatorClient, OperatorClient]
+    const readClaim = async () => (await firstStore.inspect(`app/${key}`))?.claim
+    const lease = await first.acquire(key, { waitMs: WAIT_MS })
+    const oldClaim = await readClaim()
+    await lease.release()
+    const nextLease = await second.acquire(key, { waitMs: WAIT_MS })
+
+    expect(await firstStore.revoke(`app/${key}`, { force, claim: oldClaim })).toBeNull()
+    expect(await first.inspect(key)).toMatchObject({ holders: [{ holder: 'b' }], stopping: false })
+
+    expect(await firstStore.revoke(`app/${key}`, { force, claim: await readClaim() })).toMatchObject({ holder: 'b' })
+    await nextLease.release()
+  })
+
   it('three candidates lead one after another, with rising tokens', async () => {
     const tasks = clients.map((leases) => leases.elect('mailer', untilAborted))
 

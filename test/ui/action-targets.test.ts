@@ -131,6 +131,24 @@ it.each(['election', 'partitioned job'])('Forget is refused if the %s has been r
   expect(await (await seeButton('forget', 'orders'))()).toBe(true)
 })
 
+it.each(['stop', 'free'])(
+  '%s spares a holder that takes the key just after the server has checked it',
+  async (action) => {
+    const { store, leases, ui, startClient } = createUiFixture({ actions: true })
+    const lease = await startClient('a').acquire('import')
+    const { revoke } = { ...store }
+    vi.spyOn(store, 'revoke').mockImplementation(async (...args) => {
+      await lease.release()
+      await startClient('b').acquire('import')
+      return revoke(...args)
+    })
+
+    expect(await postAction(ui, action, 'import', lease.token)).toBe(false)
+
+    expect(await leases.inspect('import')).toMatchObject({ holders: [{ holder: 'b' }], stopping: false })
+  },
+)
+
 it('after Forget, the problems of the job are gone without waiting for the next listing', async () => {
   const { clock, store, ui, task, seeButton } = await createFailingJob()
   await clock.advanceUntil(task.stop())

@@ -57,7 +57,7 @@ export function withOptionChecks<Store extends LeaseStore & Prunable>(store: Sto
       yield* list(options)
     },
     async revoke(key, options = {}, call) {
-      checkOptions(options, ['force'])
+      checkOptions(options, ['force', 'claim'])
       return await revoke(key, options, call)
     },
   }

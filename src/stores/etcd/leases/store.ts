@@ -209,9 +209,9 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
       yield* listLeases(context, listOptions)
     },
 
-    async revoke(key, { force = false } = {}, call) {
+    async revoke(key, { force = false, claim } = {}, call) {
       checkOpen()
-      return await revoke(context, key, force, gateway.createDeadline(call))
+      return await revoke(context, key, force, claim, gateway.createDeadline(call))
     },
 
     watch(key, { claim, signal }) {

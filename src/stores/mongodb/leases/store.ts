@@ -193,12 +193,12 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
       }
     },
 
-    async revoke(key, { force = false } = {}, call) {
+    async revoke(key, { force = false, claim } = {}, call) {
       const driverRequest = beginRequest('a revocation', call)
       // Read first: `runStep` would create a document for a misspelt key, or the collection in a wrong database.
       if ((await documents.read(key, driverRequest)) === undefined) return null
       return runStep(key, driverRequest, (state, nowMs) => {
-        const transition = protocol.revoke(state, force, nowMs, rules)
+        const transition = protocol.revoke(state, force, nowMs, rules, claim)
         return { ...transition, answer: transition.answer ? protocol.record(key, state, nowMs) : null }
       })
     },

@@ -72,6 +72,7 @@ export function callUnbatched(
   { database, clock, fn, label }: LeaseOperation,
   values: readonly SqlValue[],
   call: CallOptions | undefined,
+  onlyClaim?: string,
 ): Promise<RowValues | undefined> {
   const lockRetryOptions = {
     clock,
@@ -80,7 +81,12 @@ export function callUnbatched(
   }
   return runUnbatched(lockRetryOptions, label, call, (timeoutMs, spareMs) =>
     database
-      .call(fn, [...values, lockTimeoutSetting(RETRY_LOCK_WAIT_MS, timeoutMs)], { label, timeoutMs, spareMs })
+      .call(
+        fn,
+        [...values, lockTimeoutSetting(RETRY_LOCK_WAIT_MS, timeoutMs)],
+        { label, timeoutMs, spareMs },
+        onlyClaim,
+      )
       .catch((error) => {
         if (isLockTimeout(error)) return [RESULT_CODE.locked]
         throw error

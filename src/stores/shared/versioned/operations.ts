@@ -58,14 +58,14 @@ export function withdraw(claim: string): KeyOperation<unknown> {
  * Answers with the record from before the revocation, or null if the key was free. If the reply to a write is lost, the
  * key may have a new holder before the retry. So only the holder that the first attempt found is revoked.
  */
-export function revoke(key: string, force: boolean): KeyOperation<LeaseRecord | null> {
+export function revoke(key: string, force: boolean, claim?: string): KeyOperation<LeaseRecord | null> {
   let targetLease: LeaseRecord | null = null
   return {
     skipsCache: true,
     decide(state, nowMs) {
       if (targetLease !== null && state.claim !== targetLease.claim) return { state, answer: targetLease }
 
-      const transition = protocol.revoke(state, force, nowMs, RULES)
+      const transition = protocol.revoke(state, force, nowMs, RULES, claim)
       if (transition.answer) targetLease ??= protocol.record(key, state, nowMs)
       return { ...transition, answer: targetLease }
     },

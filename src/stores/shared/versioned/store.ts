@@ -156,8 +156,8 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
       yield* leases.sort((a, b) => compareUtf8(a.key, b.key))
     },
 
-    async revoke(key, { force = false } = {}, call) {
-      return (await runUpdate(key, call, operations.revoke(key, force))).answer
+    async revoke(key, { force = false, claim } = {}, call) {
+      return (await runUpdate(key, call, operations.revoke(key, force, claim))).answer
     },
 
     ...(backend.watch === undefined ? {} : { watch }),

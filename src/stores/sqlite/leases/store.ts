@@ -202,12 +202,12 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
       }
     },
 
-    revoke: (key, { force = false } = {}, call) =>
+    revoke: (key, { force = false, claim } = {}, call) =>
       runStep<LeaseRecord | null>(
         key,
         (state, nowMs) => {
           const recordBeforeRevoke = protocol.record(key, state, nowMs)
-          const transition = protocol.revoke(state, force, nowMs, rules)
+          const transition = protocol.revoke(state, force, nowMs, rules, claim)
           return { ...transition, answer: transition.answer ? recordBeforeRevoke : null }
         },
         call,
