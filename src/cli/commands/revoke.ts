@@ -4,7 +4,7 @@ import { type Command, Option } from 'commander'
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
-import { CliError, EXIT } from '../exit.js'
+import { CliError, EXIT, usageError } from '../exit.js'
 import { escapeName, formatJson, log, quote, roughDuration } from '../text.js'
 import { checkKey } from './key.js'
 import { currentHolders, formatHolderNames, recordAsJson } from './lease-info.js'
@@ -17,7 +17,8 @@ The holder is asked to stop at its next renewal. The key stays held until the ho
 the lease expires. --force releases the key immediately, but the old holder may keep working until
 its next renewal, so only fenced writes are safe.
 
-Exits with ${EXIT.nothing} if the key is not held. --json prints the lease as it was before it was revoked.`
+Exits with ${EXIT.nothing} if the key is not held, or not with the token in --token.
+--json prints the lease as it was before it was revoked.`
 
 export function addRevoke(program: Command): void {
   const command = program
@@ -27,19 +28,29 @@ export function addRevoke(program: Command): void {
     .description('ask the holders of a key to stop')
     .addOption(new Option('--wait', 'wait until their leases are released or have expired').conflicts('force'))
     .option('--force', 'release the key immediately, even if its holder is still working (breaks mutual exclusion)')
+    .option('--token <token>', 'only if the holder still has this fencing token, which holdfast show prints')
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
 
   addStoreOption(command).action(
-    async (key: string, options: StoreOptions & { force?: boolean; wait?: boolean; json?: boolean }) => {
+    async (
+      key: string,
+      options: StoreOptions & { force?: boolean; wait?: boolean; json?: boolean; token?: string },
+    ) => {
       checkKey(key)
+      const { token } = options
+      if (token !== undefined && !/^\d+$/.test(token))
+        throw usageError(`--token must be a whole number; got ${quote(token)}`)
       const force = options.force === true
       await withOpenStore(options, async (store) => {
-        // On an empty database, `store.revoke` would create the store's tables. So `inspect` first checks that the key
-        // exists.
-        const revokedRecord = (await store.inspect(key)) === null ? null : await store.revoke(key, { force })
-        if (revokedRecord === null)
-          throw new CliError(EXIT.nothing, `${quote(key)} is not held: list the held keys with holdfast ls`)
+        const revokedRecord = await revokeLease(store, key, force, token)
+        if (revokedRecord === null) {
+          const reason =
+            token === undefined
+              ? ': list the held keys with holdfast ls'
+              : ` with token ${token}: see its current holder with holdfast show`
+          throw new CliError(EXIT.nothing, `${quote(key)} is not held${reason}`)
+        }
 
         process.stdout.write(
           options.json ? formatJson(recordAsJson(revokedRecord)) : formatRevocation(revokedRecord, force),
@@ -56,6 +67,24 @@ export function addRevoke(program: Command): void {
       })
     },
   )
+}
+
+/** Returns the lease as it was, or null if nothing was revoked. */
+async function revokeLease(
+  store: LeaseStore,
+  key: string,
+  force: boolean,
+  token: string | undefined,
+): Promise<LeaseRecord | null> {
+  // On an empty database, `store.revoke` would create the store's tables. So this first checks that the key exists.
+  const record = await store.inspect(key)
+  if (record === null) return null
+  if (token === undefined) return store.revoke(key, { force })
+
+  if (record.holders !== undefined)
+    throw usageError(`${quote(key)} is a semaphore, whose holders can only be revoked together: omit --token`)
+  const isSameHolder = record.state === 'held' && record.token === Number(token)
+  return isSameHolder ? store.revoke(key, { force, claim: record.claim }) : null
 }
 
 /**
