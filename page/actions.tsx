@@ -4,7 +4,7 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { identifyTarget, type TaskAction } from '../src/tasks/action-targets.js'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
-import { ALL_HOLDERS, type KeyView, type LeaseAction } from '../src/ui/views.js'
+import type { KeyView, LeaseAction } from '../src/ui/views.js'
 import { describeRequestError, postAction } from './api.js'
 import { escapeUnprintable, formatTimestamp } from './format.js'
 import { describeFailure, describeResult, type Notice } from './notices.js'
@@ -13,8 +13,8 @@ import { findAwaitedDate } from './single-run.js'
 /** A button that a poll has just put in the place of another ignores clicks, which were meant for its predecessor. */
 const SETTLE_MS = 500
 
-/** The holders whom an action affects. `holder` has their names. */
-type Holders = { token: number; ttlMs: number; holder: string }
+/** The holders whom an action affects. `holder` has their names, and `token` is the newest one's. */
+type Holders = { token: number; ttlMs: number; holder: string; isSemaphore: boolean }
 
 /** An action and its target. A dialog keeps the request from when it opened, whatever later polls show. */
 type Request = ({ action: LeaseAction } & Holders) | { action: TaskAction; token: string; holder?: undefined }
@@ -25,6 +25,7 @@ export function Actions({ view: { row, lease, task }, nowMs, onNotice }: Actions
   const [confirmation, setConfirmation] = useState<Request>()
   const [isBusy, setBusy] = useState(false)
   const { key, kind, holders, limit, schedule, partitions } = row
+  const isSemaphore = limit > 1
   const isShown = useRef(false)
   useEffect(() => {
     isShown.current = true
@@ -35,7 +36,7 @@ export function Actions({ view: { row, lease, task }, nowMs, onNotice }: Actions
     if (action === 'forget') onNotice({ text: `Checking that no process is using ${key}. This can take 30 seconds.` })
     const name = action === 'stop' || action === 'free' ? action : (`${action}AsSeen` as const)
     const notice = await postAction(name, key, token).then(
-      (isDone) => describeResult(action, isDone, key, isDone && token === ALL_HOLDERS ? 'every holder' : holder),
+      (isDone) => describeResult(action, isDone, key, isDone && isSemaphore ? 'every holder' : holder),
       (error: unknown) => describeFailure(action, key, describeRequestError(error)),
     )
     setBusy(false)
@@ -57,10 +58,10 @@ export function Actions({ view: { row, lease, task }, nowMs, onNotice }: Actions
 
   const isInUse = holders.length > 0 || (partitions?.owners.length ?? 0) > 0
   const isPaused = schedule?.pausedMs !== undefined
-  const isSemaphore = limit > 1
   const holder = holders.map(({ holder }) => holder).join(', ')
+  const openTokens = isSemaphore ? row.terms.filter(({ end }) => end === undefined).map(({ token }) => token) : []
   const forHolders = (action: LeaseAction): Request | undefined =>
-    lease && { action, token: isSemaphore ? ALL_HOLDERS : lease.token, ttlMs: lease.ttlMs, holder }
+    lease && { action, token: Math.max(lease.token, ...openTokens), ttlMs: lease.ttlMs, holder, isSemaphore }
   const forTask = (action: TaskAction): Request => ({ action, token: identifyTarget(action, task) })
   const forRun = (action: TaskAction) => (schedule?.requestedMs === undefined ? forTask(action) : undefined)
   const onClose = () => setConfirmation(undefined)
@@ -117,7 +118,7 @@ export function Actions({ view: { row, lease, task }, nowMs, onNotice }: Actions
           verb="Release the key"
           onYes={() => send(confirmation)}
         >
-          {confirmation.token === ALL_HOLDERS
+          {confirmation.isSemaphore
             ? `${describeAllHolders(confirmation)} Each`
             : escapeUnprintable(confirmation.holder)}{' '}
           may still be working. Until it notices (up to {formatRoughDuration(confirmation.ttlMs)}), the next holder can

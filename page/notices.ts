@@ -38,7 +38,7 @@ const IS_IN_EFFECT: Record<Action, (view: KeyView) => boolean> = {
 
 /** `holder` names the processes that the user saw holding the key. */
 export function describeResult(action: Action, isDone: boolean, key: string, holder: string): Notice {
-  const holderChanged = `Nothing was done, because ${holder} no longer holds ${key}.`
+  const holderChanged = `Nothing was done, because ${key} is no longer held by ${holder}.`
   const pauseChanged = `Nothing was done, because ${key} was paused or resumed in the meantime.`
   const texts: Record<Action, [done: string, nothingToDo: string]> = {
     stop: [`Asked ${holder} to stop. A holder notices at its next renewal.`, holderChanged],

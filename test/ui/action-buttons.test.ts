@@ -90,6 +90,21 @@ it("a click or a key that was meant for Pause does not end another operator's pa
   expect(actions).toEqual([])
 })
 
+it("a semaphore's dialog does nothing once all the holders that it names have gone", async () => {
+  const { leases, startClient, openPage } = createUiFixture({ actions: true })
+  const acquire = (holder: string) => startClient(holder).acquire('export', { limit: 3 })
+  const namedLeases = [await acquire('a'), await acquire('b')]
+  const page = await openPage('#key=export')
+  await button(page, 'Ask all to stop…').click()
+
+  for (const lease of namedLeases) await lease.release()
+  await acquire('c')
+  await button(page, 'Ask all to stop').click()
+
+  await page.getByText('Nothing was done, because export is no longer held by a, b.').waitFor()
+  expect((await leases.inspect('export')).stopping).toBe(false)
+})
+
 it('after Resume, a time inside the pause is not shown as due', async () => {
   const { clock, leases, startClient, openPage } = createUiFixture({ actions: true })
   startClient('worker').schedule('report', 60_000, () => {})
