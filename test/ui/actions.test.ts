@@ -70,7 +70,7 @@ it('a double click on Pause does not resume, and the notices of a pause and an e
   await clock.advanceUntil(leases.resume('report'))
   await clock.advance(1_000)
   await page.getByRole('button', { name: 'Pause' }).waitFor()
-  expect(actions).toEqual(['pause'])
+  expect(actions).toEqual(['pauseAsSeen'])
   expect(await page.locator('.notice').count()).toBe(0)
 
   await expireLogin(page, (request) => request.method() === 'POST')

@@ -580,6 +580,7 @@ describe('actions and security', () => {
     expect(await fetchSchedule()).toEqual({
       pattern: 'every 1 h',
       nextMs: expect.any(Number),
+      resumedMs: expect.any(Number),
       lastRun: expect.objectContaining({ isRequested: true }),
     })
 

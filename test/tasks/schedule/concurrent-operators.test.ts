@@ -113,6 +113,16 @@ it.each(['resume', 'runNow'] as const)(
   },
 )
 
+it('forget is refused if its question is deleted, because no worker could then object', async () => {
+  const { clock, store, first } = await createFixture()
+  const outcome = outcomeOf(first.forget('report'))
+
+  await clock.advance(2_000)
+  await store.revoke('report#ctrl', { force: true })
+
+  expect(await clock.advanceUntil(outcome)).toContain('was changed by another operator')
+})
+
 it('forget keeps the pause if a process writes the progress during its check', async () => {
   const { clock, task, first, readControl, rewrite } = await createFixture()
   await clock.advanceUntil(task.stop())
