@@ -1,10 +1,11 @@
 // A task can change between the moment an operator reads its state and the moment their request arrives. So the request
 // names its target: the run or the pause that the operator saw. `Operator` acts only if that target is still there.
 //
-// The web UI's browser code uses this file too, so it imports only types.
+// The web UI's browser code uses this file too, so it imports nothing from Node.
+import { findRunsOfDate } from './health/single-run.js'
 import type { RunStatus, ScheduleStatus, TaskStatus } from './health/status.js'
 
-export const TASK_ACTIONS = ['runNow', 'retry', 'pause', 'resume', 'forget'] as const
+export const TASK_ACTIONS = ['runNow', 'backfill', 'retry', 'pause', 'resume', 'forget'] as const
 export type TaskAction = (typeof TASK_ACTIONS)[number]
 
 /** Each action names only the state that matters to it, so that a job which runs every second can still be paused. */
@@ -13,7 +14,8 @@ export function identifyTarget(action: TaskAction, task: TaskStatus | undefined)
   if (task.kind === 'leader') return `term-${task.terms[0]?.token ?? 0}`
   if (task.kind === 'partition') return `partitions-${task.count}`
 
-  const { runs, retryableMs } = task
+  const { runs, retryableMs, dateMs } = task
+  if (action === 'backfill') return String(dateMs)
   if (action === 'retry') return identifyRun(runs.find(({ scheduledMs }) => scheduledMs === retryableMs))
   if (action === 'runNow') return identifyRun(findLatestManualRun(runs))
   if (action === 'forget') return `${identifyRun(runs[0])}-${identifyPause(task)}`
@@ -34,6 +36,12 @@ export function findTimeToRetry(runs: readonly RunStatus[], target: string): num
 export function hasNewManualRun(runs: readonly RunStatus[], target: string): boolean {
   const run = findLatestManualRun(runs)
   return run !== undefined && identifyRun(run) !== target
+}
+
+/** The date that `target` names, unless it lies ahead or its single run has started since. */
+export function findDateToBackfill(runs: readonly RunStatus[], target: string, nowMs: number): number | undefined {
+  const dateMs = Number(target)
+  return dateMs <= nowMs && findRunsOfDate(runs, dateMs).length === 0 ? dateMs : undefined
 }
 
 const findLatestManualRun = (runs: readonly RunStatus[]): RunStatus | undefined =>

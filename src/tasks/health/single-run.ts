@@ -1,6 +1,6 @@
 // A schedule with a `Date` has a single run, and so has no next time once that run is over. This file tells from the
 // stored records what became of the run.
-import type { ScheduleStatus, SingleRun } from './status.js'
+import type { RunStatus, ScheduleStatus, SingleRun } from './status.js'
 
 /** Returns undefined for a schedule that repeats. */
 export function inferSingleRun(status: ScheduleStatus, nowMs: number): SingleRun | undefined {
@@ -11,10 +11,7 @@ export function inferSingleRun(status: ScheduleStatus, nowMs: number): SingleRun
   const isPassedInPause = (nextMs ?? dateMs) <= pausedUntilMs
   if (nextMs !== undefined && !isPassedInPause && !isTooLate) return { dateMs, state: 'waiting' }
 
-  // A manual run after the date has done the same work as a backfill, so it must not lead to a second one.
-  const runs = status.runs.filter(({ scheduledMs, isRequested }) =>
-    isRequested ? scheduledMs >= dateMs : scheduledMs === dateMs,
-  )
+  const runs = findRunsOfDate(status.runs, dateMs)
   if (runs.some(({ outcome }) => outcome === 'ok')) return { dateMs, state: 'done' }
   if (runs[0]?.outcome === 'running') return { dateMs, state: 'running' }
   if (runs.length > 0) {
@@ -25,3 +22,7 @@ export function inferSingleRun(status: ScheduleStatus, nowMs: number): SingleRun
   if (status.runs.some(({ isRequested }) => !isRequested)) return { dateMs, state: 'dropped', because: 'name-used' }
   return { dateMs, state: 'dropped', because: isPassedInPause && !isTooLate ? 'paused' : 'too-late' }
 }
+
+/** A manual run after the date has done the same work as a backfill, so it must not lead to a second one. */
+export const findRunsOfDate = (runs: readonly RunStatus[], dateMs: number): RunStatus[] =>
+  runs.filter(({ scheduledMs, isRequested }) => (isRequested ? scheduledMs >= dateMs : scheduledMs === dateMs))
