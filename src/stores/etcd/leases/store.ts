@@ -32,6 +32,7 @@ import {
 import { LeasePool } from './lease-pool.js'
 import { listLeases, pruneLeases } from './list.js'
 import { buildNames } from './names.js'
+import { findRefusal } from './refusal.js'
 import { releaseIfHeld, withdraw } from './release.js'
 import { renew } from './renew.js'
 import { revoke } from './revoke.js'
@@ -251,6 +252,11 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
       const range = { key: toBase64(prefix), count_only: true }
       await gateway.read('a reading of the clock', '/kv/range', range, gateway.createDeadline(call))
       return gateway.serverTimeMs
+    },
+
+    async findRefusal(key, call) {
+      checkOpen()
+      return await findRefusal(gateway, buildNames(prefix, key).held, call)
     },
 
     async prune({ olderThanMs = DAY_MS } = {}) {

@@ -24,6 +24,7 @@ import { explainFullPool } from '../driver/failure.js'
 import { type PrunePolicy, prunableDocuments } from '../driver/prune.js'
 import { FastPath } from './fast-path.js'
 import { STORE_RULES } from './layout.js'
+import { findRefusal } from './refusal.js'
 import { RenewalBatcher } from './renewals.js'
 import { WaiterPoller } from './waiters.js'
 
@@ -206,6 +207,11 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
 
     timeMs: async (_key, call) => driver.readServerTimeMs(beginRequest('a reading of the clock', call)),
+
+    async findRefusal(_key, call) {
+      if (isClosed) throw closedError('mongodb')
+      return findRefusal(driver, call)
+    },
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
       // Called only to throw if the store is closed.

@@ -34,6 +34,7 @@ import { openFile } from '../driver/open-file.js'
 import type { WriteOperation } from '../driver/write-queue.js'
 import { microsecondClock } from './microseconds.js'
 import { prunableLeases } from './prune.js'
+import { findRefusal } from './refusal.js'
 import { renewAll } from './renew.js'
 import { SHARED_CLAIM } from './shared-holders.js'
 import * as sql from './sql.js'
@@ -219,6 +220,8 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
       const { dev, ino } = await stat(path, { bigint: true })
       return `sqlite ${dev}:${ino}`
     },
+
+    findRefusal: (_key, call) => findRefusal(writeQueue, path, call),
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
       return pruneAll(
