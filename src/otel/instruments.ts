@@ -15,7 +15,7 @@ const OBSERVABLE_METRICS = {
   waiting: ['lease.waiting', 'UpDownCounter', '{caller}', 'Callers waiting for a key'],
   oldestAge: ['lease.oldest.age', 'Gauge', 's', 'Age of the oldest lock that this process holds'],
   refusals: ['lease.refusals', 'Counter', '{call}', 'Calls that did not get a lock because the key was held'],
-  storeUp: ['store.up', 'Gauge', '{store}', 'Whether the store responds'],
+  storeUp: ['store.up', 'Gauge', '{store}', 'Whether the store responds and would grant a lock'],
   troubles: ['troubles', 'Counter', '{event}', 'Failure and warning events, by type'],
   active: ['task.active', 'UpDownCounter', '{task}', 'Elections, schedules and partition sets of this process'],
   problem: ['task.problem', 'Gauge', '{problem}', 'Whether the store shows this problem for a task of this process'],

@@ -18,8 +18,8 @@ export interface Problem {
 }
 
 /**
- * Lists all keys of the client once, and returns their problems, most urgent first. A store that fails is the problem
- * `Store down`. A key counts as stuck only if a caller waits for it at that moment.
+ * Lists all keys of the client once, and returns their problems, most urgent first. A store that fails, or that would
+ * refuse a lock, is the problem `Store down`. A key counts as stuck only if a caller waits for it at that moment.
  *
  * @throws `ClosedError` after `close`.
  * @example
@@ -32,7 +32,7 @@ export async function findProblems(leases: LockClient): Promise<Problem[]> {
   const { context } = getClientInternals(leases)
   if (context.closed) throw new ClosedError()
 
-  const health = await new HealthReader(context).read().catch((error: unknown) => {
+  const health = await new HealthReader(context).readAndProbe().catch((error: unknown) => {
     if (context.closed) throw new ClosedError()
     return storeDownSnapshot(error, context.timeline.wallMs)
   })

@@ -494,6 +494,16 @@ const INCIDENTS: Incident[] = [
     webUiWaitMs: 10_000,
   },
   {
+    title: 'a store that refuses locks while the application is idle',
+    async play(fleet) {
+      fleet.store = { ...fleet.network, findRefusal: async () => 'it is full' }
+      fleet.launch(() => {})
+      await fleet.runMinutes(5)
+    },
+    problems: ['Store down'],
+    alerts: ['HoldfastStoreDown'],
+  },
+  {
     title: 'a cache whose Redis is down',
     async play(fleet) {
       const cache = createCache({ store: redisCacheStore(deadRedis), clock: fleet.clock })

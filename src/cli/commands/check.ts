@@ -10,7 +10,7 @@ import { addStoreOption, asCliError, type StoreOptions, withOpenStore } from './
 import { createHealthReader, formatNextSteps, problemsTable } from './problems.js'
 
 const HELP = `
-Exits with ${EXIT.unhealthy} if there is a problem. An unreachable store counts as a problem.
+Exits with ${EXIT.unhealthy} if there is a problem. That includes a store that is unreachable or refuses locks.
 Only schedules record their runs, so check does not report a failed holdfast run.
 
 A key counts as stuck if it has been held for over five minutes and a caller is waiting for it.
@@ -38,7 +38,8 @@ export function addCheck(program: Command): void {
     const problems = detectProblems(snapshot)
     const taskCount = snapshot.tasks.length
     const counts = `${formatCount(problems.length, 'problem').replace(/^0/, 'no')}, ${formatCount(taskCount, 'task')} seen`
-    const looksEmpty = taskCount === 0 && snapshot.storeError === undefined && !snapshot.sets?.length
+    const looksEmpty =
+      taskCount === 0 && (snapshot.storeError ?? snapshot.refusal) === undefined && !snapshot.sets?.length
     const summary = looksEmpty ? `${counts}. ${NO_TASKS}` : counts
     const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${formatNextSteps(problems)}\n`
     process.stdout.write(options.json ? formatJson({ problems, taskCount }) : `${details}${summary}\n`)

@@ -3,6 +3,7 @@ import type { Command } from 'commander'
 import { GUARANTEE_NAMES } from '../../protocol/guarantees.js'
 import { chooseStore, connect } from '../connect.js'
 import type { Finding, Level } from '../doctor/finding.js'
+import { refusalFindings } from '../doctor/refusal.js'
 import { EXIT } from '../exit.js'
 import { escapeUnprintable, formatJson, formatTable } from '../text.js'
 import { wrapColumn, wrapParagraph } from '../wrap.js'
@@ -34,7 +35,9 @@ async function diagnoseStore(storeFlag: string | undefined): Promise<{ shown: st
   const connection = await connect(chooseStore(storeFlag), { reads: true, forDoctor: true })
   const { store, shown, doctor } = connection
   try {
-    return { shown, findings: await doctor() }
+    const findings = await doctor()
+    const hasProblem = countAtLevel(findings, 'problem') > 0
+    return { shown, findings: hasProblem ? findings : [...findings, ...(await refusalFindings(store))] }
   } finally {
     await store.close()
   }

@@ -1,14 +1,11 @@
 // Builds the `HealthSnapshot` in which the web UI and the CLI look for problems. It lists the store's records, and
 // groups them into tasks (schedules, elections and partitions) and contended locks.
 import type { ClientContext } from '../../client/context.js'
-import { describeCauses } from '../../core/causes.js'
-import { hidePasswords } from '../../core/passwords.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, ListOptions } from '../../protocol/contract.js'
 import { keyFitsStore } from '../cas-register.js'
 import { rethrowUnlessDenied } from '../schedule/control.js'
 import { ScheduleClock } from '../schedule/schedule-clock.js'
-import { stripUnsentReadPrefix } from './format.js'
 import {
   buildScheduleSetStatus,
   buildTaskStatus,
@@ -20,6 +17,7 @@ import {
 } from './records.js'
 import { HEALTH_SUFFIX } from './set-record.js'
 import type { HealthSnapshot, LockStatus, ScheduleSetStatus, TaskStatus } from './status.js'
+import { describeStoreError, PROBE_KEY, probeStore } from './store-probe.js'
 
 /** A caller that was seen waiting counts for this long, because callers give up and come back between listings. */
 export const WAITER_WINDOW_MS = 30_000
@@ -30,7 +28,6 @@ const KEYS_PER_POLL_MAX = 100
 const LISTING_STALL_MS = 2_000
 const CALL_TIMEOUT_MS = 5_000
 const LIST_TIMEOUT_MS = 120_000
-const PROBE_KEY = 'holdfast-probe'
 
 export interface HealthReadOptions extends ListOptions {
   /** Turns off the probe and the listing's timeout, which leaves only the timeouts of the database client. */
@@ -41,7 +38,7 @@ export interface HealthReadOptions extends ListOptions {
 
 export const storeDownSnapshot = (error: unknown, nowMs: number): HealthSnapshot => ({
   nowMs,
-  storeError: stripUnsentReadPrefix(hidePasswords(describeCauses(error))),
+  storeError: describeStoreError(error),
   tasks: [],
   locks: [],
 })
@@ -75,15 +72,21 @@ export class HealthReader {
     }
   }
 
+  /** Like `read`, and also finds out whether the store would grant a lock. */
+  async readAndProbe(options: HealthReadOptions = {}): Promise<HealthSnapshot> {
+    const snapshot = await this.read(options)
+    return { ...snapshot, refusal: await probeStore(this.#context, { keyPrefix: options.prefix }) }
+  }
+
   /**
-   * Like `read`, for a caller that reads only once and so has no earlier waiters to go by. Locks that have been held
+   * Like `readAndProbe`, for a caller that reads only once and so has no earlier waiters to go by. Locks that have been held
    * for `stuckMs` are polled for waiters, for up to `watchMs`.
    */
   async readAndWatchStuckKeys(options: ListOptions, stuckMs: number, watchMs: number): Promise<HealthSnapshot> {
     const { alarms, caller, store, prefix, timeline } = this.#context
     const untilMs = timeline.now() + watchMs
     const records = new Map<string, LeaseRecord>()
-    const snapshot = await this.read({ ...options, onRecord: (record) => records.set(record.key, record) })
+    const snapshot = await this.readAndProbe({ ...options, onRecord: (record) => records.set(record.key, record) })
 
     const reportedKeys = new Set([...snapshot.tasks, ...snapshot.locks].map(({ key }) => key))
     const isLongHeld = (record: LeaseRecord | null): record is LeaseRecord =>

@@ -8,6 +8,7 @@ import {
   type LeaseKind,
   type MetricReading,
   type MetricSource,
+  registerMetricSource,
   runUntraced,
   telemetry,
 } from '../../core/telemetry.js'
@@ -21,6 +22,7 @@ import type { TaskHost } from '../task.js'
 import { detectProblems } from './problems.js'
 import { buildTaskStatus } from './records.js'
 import type { TaskStatus } from './status.js'
+import { StoreMetricsReader } from './store-metrics.js'
 
 const REFRESH_INTERVAL_MS_MIN = 10_000
 /** A client with more tasks than this reads them less often, to limit the load on the store. */
@@ -39,12 +41,16 @@ type PermitRecordCache = Map<string, Promise<LeaseRecord | null>>
 
 export class TaskMetricsReader implements MetricSource {
   readonly #host: TaskHost
+  /** Its registration is weak, so this field keeps it for as long as the client exists. */
+  readonly #storeReader: StoreMetricsReader
   #cachedReadings = new Map<string, HealthReading>()
   /** Infinity during a refresh, so that two cannot overlap. */
   #nextRefreshAtMs = Number.NEGATIVE_INFINITY
 
   constructor(host: TaskHost) {
     this.#host = host
+    this.#storeReader = new StoreMetricsReader(host.context)
+    registerMetricSource(this.#storeReader)
     // A process that keeps crashing may be scraped only once, so the first read starts with the tasks.
     host.context.taskKinds.onAdd = () => telemetry.observer && queueMicrotask(() => this.#refreshIfDue())
   }

@@ -7,6 +7,7 @@ import type { EtcdConnection } from '../../../stores/etcd/driver/client.js'
 import { Gateway } from '../../../stores/etcd/driver/gateway.js'
 import { get, isModifiedAt, put } from '../../../stores/etcd/driver/wire.js'
 import { buildNames } from '../../../stores/etcd/leases/names.js'
+import { type AlarmList, adviseOnAlarms, parseAlarmNames } from '../../../stores/etcd/leases/refusal.js'
 import { runTxn } from '../../../stores/etcd/leases/snapshot.js'
 import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
 import { permissionsFinding } from '../../doctor/permissions.js'
@@ -133,19 +134,12 @@ async function membersFinding(connection: EtcdConnection, endpoint: string): Pro
 }
 
 async function alarmsFinding(connection: EtcdConnection, endpoint: string): Promise<Finding> {
-  type Alarms = { alarms?: { alarm?: string }[] }
-  const response = await queryMember<Alarms>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
+  const response = await queryMember<AlarmList>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
     () => undefined,
   )
   if (response === undefined) return finding('alarms', 'unknown: permission denied', [], note())
-  const alarms = [...new Set((response.alarms ?? []).map(({ alarm = 'unknown' }) => alarm))]
-  return finding(
-    'alarms',
-    alarms.join(', ') || 'none',
-    [],
-    alarms.includes('NOSPACE') && problem('etcd rejects writes: compact, defragment, then run etcdctl alarm disarm'),
-    alarms.length > 0 && problem("see etcd's documentation on disaster recovery"),
-  )
+  const alarms = parseAlarmNames(response)
+  return finding('alarms', alarms.join(', ') || 'none', [], alarms.length > 0 && problem(adviseOnAlarms(alarms)))
 }
 
 function spaceFinding(statuses: readonly MemberStatus[]): Finding {

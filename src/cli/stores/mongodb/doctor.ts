@@ -9,6 +9,7 @@ import { StoreError } from '../../../index.js'
 import { isOldDriver, UPGRADE_DRIVER_ADVICE } from '../../../stores/mongodb/driver/client.js'
 import { MongodbDriver } from '../../../stores/mongodb/driver/driver.js'
 import { errorCodeOf } from '../../../stores/mongodb/driver/failure.js'
+import { NOT_PRIMARY_REFUSAL } from '../../../stores/mongodb/leases/refusal.js'
 import { formatCount } from '../../../tasks/health/format.js'
 import type { ClockReading } from '../../doctor/clock.js'
 import { clockFinding, roundTripFinding } from '../../doctor/clock-findings.js'
@@ -68,7 +69,7 @@ export function topologyFinding({ msg, setName, hosts, passives, arbiters, isWri
     'topology',
     `replica set ${setName} with ${formatCount(memberCount, 'member')}`,
     ['holdSurvives'],
-    !isWritablePrimary && problem('this member is not the primary: list all members, without directConnection'),
+    !isWritablePrimary && problem(NOT_PRIMARY_REFUSAL),
     arbiters?.length > 0 &&
       warning(
         'an arbiter does not acknowledge writes, so leases can stall while one member is down: replace it with a data-bearing member',

@@ -6,10 +6,11 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'
 import { inspectTableAndMarker } from '../../../stores/mysql/driver/catalog.js'
-import { errorCodeOf, READ_ONLY_SESSION_ADVICE, SwitchedDatabaseError } from '../../../stores/mysql/driver/failure.js'
+import { errorCodeOf, SwitchedDatabaseError } from '../../../stores/mysql/driver/failure.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { buildNames } from '../../../stores/mysql/driver/names.js'
 import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
+import { MYSQL_REFUSALS } from '../../../stores/mysql/leases/refusal.js'
 import { EXECUTE_DENIED, inspectLeaseTables } from '../../../stores/mysql/leases/schema.js'
 import type { Executor } from '../../../stores/shared/sql/driver.js'
 import { type ClockReading, measureServerClock } from '../../doctor/clock.js'
@@ -52,12 +53,11 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
 function readOnlyFindings(settings: Settings): Finding[] {
   // MariaDB 12 has several values besides ON.
   const readOnly = settings.get('read_only') ?? 'OFF'
-  const advice = 'only the primary can grant leases: connect to it'
-  const findings = [finding('read_only', readOnly, ['G1'], readOnly !== 'OFF' && problem(advice))]
+  const findings = [finding('read_only', readOnly, ['G1'], readOnly !== 'OFF' && problem(MYSQL_REFUSALS.readOnly))]
 
   // MariaDB before 11.1 has only the second name.
   if ((settings.get('transaction_read_only') ?? settings.get('tx_read_only')) === 'ON')
-    findings.push(finding('transaction_read_only', 'ON', ['G1'], problem(READ_ONLY_SESSION_ADVICE)))
+    findings.push(finding('transaction_read_only', 'ON', ['G1'], problem(MYSQL_REFUSALS.readOnlySession)))
   return findings
 }
 
@@ -193,7 +193,7 @@ function binaryLogFindings(settings: Settings): Finding[] {
   if (settings.get('log_bin') !== 'ON') return []
   const format = settings.get('binlog_format') ?? 'unknown'
   const sync = settings.get('sync_binlog') ?? 'unknown'
-  const formatProblem = problem("the server rejects the store's READ COMMITTED transactions: set it to ROW or MIXED")
+  const formatProblem = problem(MYSQL_REFUSALS.statementLog)
   const syncWarning = warning('after a machine crash the replicas can be missing the latest leases: set it to 1')
   return [
     finding('binlog_format', format, ['G1'], format === 'STATEMENT' && formatProblem),

@@ -1,0 +1,40 @@
+// Makes the metric `store.up` 0 while the store could not grant a lock. The client's own calls do not show that: its
+// reads succeed on a read-only server, and an idle client makes none. A collection must never wait for the store, so
+// it reports the previous probe, and starts the next.
+import type { ClientContext } from '../../client/context.js'
+import { type MetricReading, type MetricSource, runUntraced, type StoreReading } from '../../core/telemetry.js'
+import { probeStore } from './store-probe.js'
+
+const PROBE_INTERVAL_MS_MIN = 5_000
+
+export class StoreMetricsReader implements MetricSource {
+  readonly #context: ClientContext
+  #isUp = true
+  /** Infinity during a probe, so that two cannot overlap. */
+  #nextProbeAtMs = Number.NEGATIVE_INFINITY
+
+  constructor(context: ClientContext) {
+    this.#context = context
+  }
+
+  readings(): Iterable<MetricReading> {
+    return []
+  }
+
+  storeReading(): StoreReading | undefined {
+    const { closing, store, timeline } = this.#context
+    if (closing) return undefined
+    if (timeline.now() >= this.#nextProbeAtMs) void runUntraced(() => this.#probe())
+    return { name: store.name, isUp: this.#isUp }
+  }
+
+  async #probe(): Promise<void> {
+    const startedAtMs = this.#context.timeline.now()
+    this.#nextProbeAtMs = Number.POSITIVE_INFINITY
+    this.#isUp = await probeStore(this.#context, { keepAlive: false }).then(
+      (refusal) => refusal === undefined,
+      () => false,
+    )
+    this.#nextProbeAtMs = startedAtMs + PROBE_INTERVAL_MS_MIN
+  }
+}

@@ -1,0 +1,44 @@
+// Asks a store whether it could grant a lock now. A listing proves too little, because a full or read-only server still
+// answers it, and takes too long on a large store. The web UI, `holdfast check`, `findProblems` and the metrics all use
+// this probe, which costs the same for any number of keys and changes nothing.
+import type { ClientContext } from '../../client/context.js'
+import { describeCauses } from '../../core/causes.js'
+import { hidePasswords } from '../../core/passwords.js'
+import { type CallOptions, StoreCaller } from '../../core/store-call.js'
+import { keyFitsStore } from '../cas-register.js'
+import { rethrowUnlessDenied } from '../schedule/control.js'
+import { stripUnsentReadPrefix } from './format.js'
+
+export const PROBE_KEY = 'holdfast-probe'
+/** With `PROBE_LATE_MS`, 5 s in all. A store may use the rest to find out why a test write has timed out. */
+const PROBE_TIMEOUT_MS = 3_000
+const PROBE_LATE_MS = 2_000
+
+/** The drivers add this to the error of any call, although monitoring applies nothing. */
+const UNKNOWN_OUTCOME_NOTE = /; (whether it was applied is unknown|an earlier attempt [a-z ]+ may have been applied)/g
+
+export const describeStoreError = (error: unknown): string =>
+  stripUnsentReadPrefix(hidePasswords(describeCauses(error))).replace(UNKNOWN_OUTCOME_NOTE, '')
+
+/**
+ * Resolves with the reason if the store answers but refuses locks, and rejects if it does not answer. A login may be
+ * limited to the keys that begin with `keyPrefix`.
+ */
+export async function probeStore(
+  context: ClientContext,
+  { keyPrefix = '', keepAlive = true }: { readonly keyPrefix?: string | undefined; readonly keepAlive?: boolean } = {},
+): Promise<string | undefined> {
+  const { alarms, timeline, store, prefix } = context
+  const key = keyPrefix + PROBE_KEY
+  const send = async (call: CallOptions): Promise<string | undefined> => {
+    if (store.findRefusal !== undefined) return store.findRefusal(prefix + key, call)
+    if (keyFitsStore(context, key)) await store.inspect(prefix + key, call).catch(rethrowUnlessDenied)
+    return undefined
+  }
+
+  // The client's own caller would take the answer for the end of an outage, although its writes still fail.
+  const caller = new StoreCaller(alarms, timeline)
+  const options = { lateMs: PROBE_LATE_MS, awaitsLate: true, keepAlive }
+  const reason = await caller.run('a health check', PROBE_TIMEOUT_MS, send, options)
+  return reason === undefined ? undefined : hidePasswords(reason)
+}

@@ -1,0 +1,158 @@
+// Monitoring reports a real MongoDB, etcd, NATS or SQLite that answers reads but refuses locks.
+import fs, { statSync } from 'node:fs'
+import { jetstreamManager } from '@nats-io/jetstream'
+import { connect } from '@nats-io/transport-node'
+import { DatabaseSync } from '@photostructure/sqlite'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { createWorkspace } from '../../cli/harness.js'
+import { EtcdServer, enableAuthAndLogIn, etcdctl } from '../../servers/etcd.js'
+import { MongodbServer, waitForPrimary } from '../../servers/mongodb.js'
+import { NatsServer } from '../../servers/nats.js'
+import { canLock, expectReported, openMonitor } from './refusing-store.js'
+
+it('MongoDB: a secondary and a primary without a writing majority are reported, and the probe writes nothing', async () => {
+  const servers = await MongodbServer.startReplicaSet([{}, { priority: 0 }], { electionTimeoutMs: 600_000 })
+  onTestFinished(async () => void (await Promise.all(servers.map((server) => server.stop()))))
+  const primary = await waitForPrimary(servers)
+  const secondary = servers[1] as MongodbServer
+  const monitor = await openMonitor(primary.url)
+
+  await monitor.expectHealthy()
+  const { databases } = await primary.adminCommand({ listDatabases: 1, filter: { name: 'test' } })
+  expect(databases).toEqual([])
+
+  await (await openMonitor(secondary.url)).expectRefusal(/not the primary/)
+
+  await expectReported({
+    url: primary.url,
+    monitors: [monitor],
+    cause: /majority/,
+    hangs: true,
+    async enter() {
+      await secondary.kill()
+      await canLock(primary.url, 500) // A write that no majority confirms.
+    },
+    leave: () => secondary.start(),
+  })
+})
+
+it('MongoDB: a server that is locked for a backup is reported, and a user who may only read causes no alarm', async () => {
+  const server = await MongodbServer.startStandalone({ args: ['--auth'] })
+  onTestFinished(() => server.stop())
+  await server.adminCommand({ createUser: 'root', pwd: 'p', roles: ['root'] })
+  const client = server.client({ auth: { username: 'root', password: 'p' }, authSource: 'admin' })
+  onTestFinished(() => client.close())
+  const admin = client.db('admin')
+  await admin.command({ createUser: 'reader', pwd: 'p', roles: [{ role: 'read', db: 'test' }] })
+  const urlOf = (user: string) => `mongodb://${user}:p@${server.host}/test?authSource=admin`
+  expect(await canLock(urlOf('root'))).toBe(true)
+
+  await (await openMonitor(urlOf('reader'))).expectHealthy()
+
+  await expectReported({
+    url: urlOf('root'),
+    monitors: [await openMonitor(urlOf('root'))],
+    cause: /a test write/,
+    hangs: true,
+    enter: () => admin.command({ fsync: 1, lock: true }),
+    leave: () => admin.command({ fsyncUnlock: 1 }),
+  })
+})
+
+it('etcd: the alarm NOSPACE is reported, also to a user who may only read', async () => {
+  const server = await EtcdServer.start()
+  onTestFinished(() => server.stop())
+  const memberID = String(BigInt(`0x${await server.readMemberId()}`))
+  const setAlarm = (action: string, headers = {}) => {
+    const body = JSON.stringify({ action, memberID, alarm: 'NOSPACE' })
+    return fetch(`${server.url}/v3/maintenance/alarm`, { method: 'POST', headers, body })
+  }
+  const url = `etcd://127.0.0.1:${server.port}`
+
+  await expectReported({
+    url,
+    monitors: [await openMonitor(url)],
+    cause: /NOSPACE/,
+    enter: () => setAlarm('ACTIVATE'),
+    leave: () => setAlarm('DEACTIVATE'),
+  })
+
+  await etcdctl(server.url, 'user', 'add', 'reader:p')
+  await etcdctl(server.url, 'role', 'add', 'readers')
+  await etcdctl(server.url, 'role', 'grant-permission', 'readers', 'read', '--prefix=true', 'holdfast/')
+  await etcdctl(server.url, 'user', 'grant-role', 'reader', 'readers')
+  const rootHeaders = await enableAuthAndLogIn(server.url)
+  const reader = await openMonitor(`etcd://reader:p@127.0.0.1:${server.port}`)
+  await reader.expectHealthy()
+
+  await setAlarm('ACTIVATE', rootHeaders)
+  await reader.expectRefusal(/NOSPACE/)
+})
+
+it('NATS: a bucket that is full, unsafe or sealed is reported', async () => {
+  const server = await NatsServer.start()
+  onTestFinished(() => server.stop())
+  const connection = await connect({ servers: server.url })
+  onTestFinished(() => connection.close())
+  const { streams } = await jetstreamManager(connection)
+  const url = `${server.url}/leases`
+  expect(await canLock(url)).toBe(true)
+  const monitor = await openMonitor(url)
+  const readUsage = async () => (await streams.info('KV_leases')).state
+
+  for (const [cause, limit, readLimit] of [
+    [/max_msgs/, 'max_msgs', async () => (await readUsage()).messages],
+    [/max_bytes/, 'max_bytes', async () => (await readUsage()).bytes + 100],
+    [/maxValueSize/, 'max_msg_size', async () => 1_000],
+  ] as const) {
+    await expectReported({
+      url,
+      monitors: [monitor],
+      cause,
+      enter: async () => streams.update('KV_leases', { [limit]: await readLimit() }),
+      leave: () => streams.update('KV_leases', { [limit]: -1 }),
+    })
+  }
+
+  await streams.update('KV_leases', { sealed: true } as object)
+  await monitor.expectRefusal(/sealed/)
+})
+
+it('SQLite: a write lock that another process keeps is reported, also by doctor, and the probe writes nothing', async () => {
+  const workspace = createWorkspace()
+  const path = workspace.file('leases.db')
+  const url = `sqlite:${path}`
+  expect(await canLock(url)).toBe(true)
+  const other = new DatabaseSync(path)
+  onTestFinished(() => other.close())
+  const monitor = await openMonitor(url)
+
+  const logSizeBefore = statSync(`${path}-wal`).size
+  await monitor.expectHealthy()
+  expect(statSync(`${path}-wal`).size).toBe(logSizeBefore)
+
+  await expectReported({
+    url,
+    monitors: [monitor],
+    cause: /lock/,
+    hangs: true,
+    async enter() {
+      other.exec('BEGIN IMMEDIATE')
+      expect((await workspace.holdfast('doctor')).stdout).toMatch(/\nproblem +locks +refused/)
+    },
+    leave: () => other.exec('ROLLBACK'),
+  })
+})
+
+it('SQLite: a disk without free blocks is reported', async () => {
+  const { file, folder } = createWorkspace()
+  const url = `sqlite:${file('leases.db')}`
+  expect(await canLock(url)).toBe(true)
+  const monitor = await openMonitor(url)
+
+  const fullDisk = { ...fs.statfsSync(folder), bfree: 0, bavail: 0 }
+  const statfs = vi.spyOn(fs, 'statfsSync').mockReturnValue(fullDisk as never)
+  onTestFinished(() => statfs.mockRestore())
+
+  await monitor.expectRefusal(/no space is left/)
+})
