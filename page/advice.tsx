@@ -14,7 +14,7 @@ const PLACEHOLDER_COMMANDS: KeyCommands = {
 }
 
 const ADVICE: Record<ProblemName, string> = {
-  'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
+  'Store down': 'Check the server and the credentials with "holdfast doctor".',
   'Key stuck':
     'Check whether the holder is still running, and read its log. A holder that has crashed keeps the key until its ' +
     'lease expires, and cannot react to a request to stop. Set maxHoldMs to limit a hang.',

@@ -5,6 +5,7 @@ import { formatRoughDuration } from '../src/tasks/health/format.js'
 import type { PollStatus } from '../src/ui/views.js'
 import type { PollResult } from './api.js'
 import { escapeUnprintable, processColourClass } from './format.js'
+import { linkToList } from './navigation.js'
 
 interface FrameProps {
   polled: PollResult<PollStatus>
@@ -14,10 +15,11 @@ interface FrameProps {
 }
 
 export function Frame({ polled, title, children }: FrameProps) {
-  const { view, failure, isStale, nowMs } = polled
+  const { view, failure, isStale, isInvalid, ageMs } = polled
+  const fullTitle = isInvalid ? 'Invalid key · Holdfast' : isStale ? `State unknown · ${title}` : title
   useEffect(() => {
-    document.title = isStale ? `State unknown · ${title}` : title
-  }, [isStale, title])
+    document.title = fullTitle
+  }, [fullTitle])
 
   return (
     <>
@@ -29,23 +31,37 @@ export function Frame({ polled, title, children }: FrameProps) {
           </a>
           {view && <span class="store">{escapeUnprintable(view.store)}</span>}
           {view?.isReadOnly && <span class="tag">Read-only</span>}
-          <span class={`age ${isStale ? 'is-failing' : view?.polledMs === undefined ? '' : 'is-current'}`}>
-            {formatDataAge(view?.polledMs, nowMs, isStale)}
-          </span>
+          {!isInvalid && (
+            <span class={`age ${isStale ? 'is-failing' : ageMs === undefined ? '' : 'is-current'}`}>
+              {formatDataAge(ageMs, isStale)}
+            </span>
+          )}
         </div>
       </header>
       <main class={isStale ? 'is-stale' : ''}>
-        {failure && (
+        {failure && !isInvalid && (
           <p class="notice is-bad" role="alert">
             {escapeUnprintable(failure)}
           </p>
         )}
-        {children}
+        {isInvalid ? <InvalidKey reason={failure ?? ''} /> : children}
       </main>
       {view && <Footer />}
     </>
   )
 }
+
+const InvalidKey = ({ reason }: { reason: string }) => (
+  <>
+    <a class="back" href={linkToList()}>
+      All keys
+    </a>
+    <h1>Invalid key</h1>
+    <p class="notice" role="alert">
+      Correct the key in this page's address: {escapeUnprintable(reason)}
+    </p>
+  </>
+)
 
 function Footer() {
   // The first use of `Intl` is slow, so it comes after the rows are painted.
@@ -61,9 +77,9 @@ function Footer() {
   )
 }
 
-function formatDataAge(polledMs: number | undefined, nowMs: number, isStale: boolean): string {
-  if (polledMs === undefined) return isStale ? 'No data' : 'Reading the store…'
-  return !isStale && nowMs - polledMs < 4_000 ? 'Live' : `Updated ${formatRoughDuration(nowMs - polledMs)} ago`
+function formatDataAge(ageMs: number | undefined, isStale: boolean): string {
+  if (ageMs === undefined) return isStale ? 'No data' : 'Reading the store…'
+  return !isStale && ageMs < 4_000 ? 'Live' : `Updated ${formatRoughDuration(ageMs)} ago`
 }
 
 export const ProcessLabel = ({ name }: { name: string }) => (

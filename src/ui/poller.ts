@@ -1,6 +1,7 @@
 // Polls the store for the web UI. Each poll is a listing of all keys, which is expensive on a large store. So all
 // browsers share the same polls, and the interval grows with the time that a listing takes. Polling starts with the
 // first visit (a request from a browser), slows down when the visits stop, and ends `lingerMs` after the last one.
+// Between listings, prober.ts notices an outage.
 import type { ClientContext } from '../client/context.js'
 import type { Alarm } from '../core/alarms.js'
 import { deferred } from '../core/deferred.js'
@@ -11,6 +12,7 @@ import { HealthReader, storeDownSnapshot } from '../tasks/health/health-reader.j
 import { buildTaskStatus } from '../tasks/health/records.js'
 import type { HealthSnapshot } from '../tasks/health/status.js'
 import { StoreHistory } from './history.js'
+import { PROBE_FRESH_MS, Prober } from './prober.js'
 
 const POLL_INTERVAL_MS = 1_000
 const IDLE_POLL_INTERVAL_MS = 10_000
@@ -44,10 +46,15 @@ export class Poller {
   sinceMs: number | undefined
   /** The wall-clock time at which the latest successful listing began. */
   polledMs: number | undefined
-  /** This long after `polledMs`, a browser should have received a newer listing. */
-  freshForMs = 0
+  /** The wall-clock time by which a browser should have received a newer listing. */
+  #listingFreshUntilMs = 0
   /** The result of the latest poll that has ended. */
-  health: HealthSnapshot | undefined
+  #listedHealth: HealthSnapshot | undefined
+  #health: HealthSnapshot | undefined
+  readonly #prober: Prober
+  /** The store has failed since the latest successful listing began. */
+  #hasMissedChanges = false
+  #wasLastPollEarly = false
   readonly #reader: HealthReader
   readonly #context: ClientContext
   readonly #lingerMs: number
@@ -69,6 +76,29 @@ export class Poller {
     this.#context = context
     this.#reader = new HealthReader(context)
     this.#lingerMs = lingerMs
+    this.#prober = new Prober(context, {
+      onFailure: () => {
+        this.#hasMissedChanges = true
+        this.history.overdueAtMs = Math.min(this.history.overdueAtMs, this.now())
+        this.#updateHealth()
+      },
+      onAnswer: () => {
+        this.#updateHealth()
+        this.#pollEarlyAfterOutage()
+      },
+    })
+  }
+
+  /** The latest listing together with the latest probe. It stays the same object until either has something new. */
+  get health(): HealthSnapshot | undefined {
+    return this.#health
+  }
+
+  /** The wall-clock time after which a browser must no longer show this state as current. */
+  get freshUntilMs(): number {
+    const probeAgeMs = this.#context.timeline.now() - this.#prober.endedAtMs
+    const probedAtMs = Math.max(this.sinceMs ?? 0, Math.round(this.now() - probeAgeMs))
+    return Math.min(this.#listingFreshUntilMs, probedAtMs + PROBE_FRESH_MS)
   }
 
   /** The wall-clock time, for display. Polls are scheduled by the monotonic `timeline.now()`. */
@@ -81,12 +111,35 @@ export class Poller {
   async noteVisitAndPoll(): Promise<void> {
     this.sinceMs ??= this.now()
     this.#lastVisitAtMs = this.#context.timeline.now()
-    if (this.#lastVisitAtMs < this.#pollDueAtMs) return
+    const awaited = [this.#prober.probeIfDue(), this.#pollIfDue()].filter((promise) => promise !== undefined)
+    if (awaited.length > 0) await waitAtMost(this.#context.alarms, REQUEST_WAIT_MS_MAX, Promise.all(awaited))
+  }
+
+  /** Returns a promise if a request should wait for the result. */
+  #pollIfDue(): Promise<void> | undefined {
+    if (this.#lastVisitAtMs < this.#pollDueAtMs) return undefined
 
     const poll = this.#pollAndReschedule().then(this.#firstDataReady.resolve)
     const dataReady = this.polledMs === undefined ? this.#firstDataReady.promise : poll
     const isListingSlow = (this.#listingDurationsMs.at(-1) ?? 0) > SLOW_LISTING_MS
-    if (!isListingSlow) await waitAtMost(this.#context.alarms, REQUEST_WAIT_MS_MAX, dataReady)
+    return isListingSlow ? undefined : dataReady
+  }
+
+  /** Two polls in a row are never early, or a store that fails under the load of listings would get more of them. */
+  #pollEarlyAfterOutage(): void {
+    if (!this.#hasMissedChanges || this.#wasLastPollEarly) return
+    this.#wasLastPollEarly = true
+    void this.#pollAndReschedule()
+  }
+
+  #updateHealth(): void {
+    const { error, refusal } = this.#prober
+    const listed = this.#listedHealth ?? { nowMs: this.now(), tasks: [], locks: [] }
+    const storeError = error ?? listed.storeError
+    const current = this.#health
+    if (current?.tasks === listed.tasks && current.storeError === storeError && current.refusal === refusal) return
+    const isKnown = (this.#listedHealth ?? storeError ?? refusal) !== undefined
+    this.#health = isKnown ? { ...listed, storeError, refusal } : undefined
   }
 
   /**
@@ -131,17 +184,21 @@ export class Poller {
     const { alarms, timeline } = this.#context
     alarms.cancel(this.#nextPollAlarm)
     if (this.#context.closing) {
-      this.health = storeDownSnapshot('the client is closed: pass an open client to createUi', this.now())
+      this.#health = storeDownSnapshot('the client is closed: pass an open client to createUi', this.now())
       return
     }
 
     const startedAtMs = timeline.now()
-    this.health = await this.#listAllKeys().catch((error: unknown) => storeDownSnapshot(error, this.now()))
+    if (startedAtMs >= this.#pollDueAtMs) this.#wasLastPollEarly = false
+    this.#hasMissedChanges = false
+    const health = await this.#listAllKeys().catch((error: unknown) => storeDownSnapshot(error, this.now()))
+    this.#listedHealth = health
+    this.#updateHealth()
     const endedAtMs = timeline.now()
 
     // The duration of a listing serves as a measure of the store's size. A failed listing may have waited for a
     // timeout, so its duration is not recorded.
-    const [hasSucceeded, durationMs] = [this.health.storeError === undefined, endedAtMs - startedAtMs]
+    const [hasSucceeded, durationMs] = [health.storeError === undefined, endedAtMs - startedAtMs]
     if (hasSucceeded) this.#listingDurationsMs = [...this.#listingDurationsMs.slice(1), durationMs]
     const pauseMs = Math.max(POLL_INTERVAL_MS, PAUSE_FACTOR * Math.min(...this.#listingDurationsMs))
     this.#pollDueAtMs = endedAtMs + pauseMs
@@ -150,9 +207,9 @@ export class Poller {
     const isIdle = sinceLastVisitMs > IDLE_AFTER_MS
     const nextPollAtMs = Math.max(this.#pollDueAtMs, isIdle ? endedAtMs + IDLE_POLL_INTERVAL_MS : 0)
     if (hasSucceeded) {
-      this.freshForMs = durationMs + pauseMs + durationMs + LISTING_GRACE_MS + BROWSER_POLL_INTERVAL_MS
+      this.#listingFreshUntilMs = this.now() + pauseMs + durationMs + LISTING_GRACE_MS + BROWSER_POLL_INTERVAL_MS
       this.history.overdueAtMs = this.now() + (nextPollAtMs - endedAtMs) + durationMs + LISTING_GRACE_MS
-    }
+    } else this.#hasMissedChanges = true
     if (sinceLastVisitMs > this.#lingerMs) return
     this.#nextPollAlarm = alarms.set(nextPollAtMs, () => void this.#pollAndReschedule(), KEEPS_PROCESS_ALIVE)
   })
