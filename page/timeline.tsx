@@ -15,8 +15,10 @@ const AXIS_MARGIN_PERCENT = 6
 /** Partitions that a process gets or loses within this time have moved together. */
 const MOVED_TOGETHER_MS = 1_500
 
-/** The chart covers the `rangeMs` before `nowMs`. */
+/** The chart covers the `rangeMs` before `endMs`. */
 export interface TimeRange {
+  /** Equals `nowMs`, except while the data is stale, when `nowMs` stands still. */
+  readonly endMs: number
   readonly nowMs: number
   readonly rangeMs: number
   /** Equals `nowMs`, unless the polls fail or lag behind. */
@@ -34,8 +36,9 @@ export const isDataFresh = ({ sinceMs, polledMs = sinceMs, error }: PollStatus, 
 export function buildTimeRange(status: PollStatus, nowMs: number, rangeMs: number): TimeRange {
   const { sinceMs, polledMs = sinceMs, gaps = [] } = status
   const untilMs = isDataFresh(status, nowMs) ? nowMs : polledMs
-  const periods = [{ fromMs: 0, toMs: sinceMs }, ...gaps, { fromMs: untilMs, toMs: nowMs }]
-  return { nowMs, rangeMs, untilMs, unobserved: periods.filter(({ fromMs, toMs }) => toMs > fromMs) }
+  const endMs = Math.max(nowMs, status.nowMs)
+  const periods = [{ fromMs: 0, toMs: sinceMs }, ...gaps, { fromMs: untilMs, toMs: endMs }]
+  return { endMs, nowMs, rangeMs, untilMs, unobserved: periods.filter(({ fromMs, toMs }) => toMs > fromMs) }
 }
 
 /** Marks the time whose terms the server has left out, which would otherwise look as if the key had been free. */
@@ -43,8 +46,8 @@ export function withOmittedPeriod(range: TimeRange, { omittedUntilMs }: RowWithT
   return omittedUntilMs === undefined ? range : { ...range, omitted: { fromMs: 0, toMs: omittedUntilMs } }
 }
 
-const toPercent = ({ nowMs, rangeMs }: TimeRange, ms: number): number =>
-  Math.min(100, Math.max(0, 100 - (100 * (nowMs - ms)) / rangeMs))
+const toPercent = ({ endMs, rangeMs }: TimeRange, ms: number): number =>
+  Math.min(100, Math.max(0, 100 - (100 * (endMs - ms)) / rangeMs))
 
 export interface TermGroup extends Term {
   /** Sorted. Empty unless the terms are of partitions. */
@@ -147,7 +150,7 @@ function Chart({ holders, terms, range }: TimelineProps & { holders: readonly st
   // Ticks fall on whole minutes or seconds.
   const unitMs = range.rangeMs > 60_000 ? 60_000 : 1_000
   const stepMs = Math.ceil(range.rangeMs / TICK_COUNT / unitMs) * unitMs
-  const tickTimesMs = Array.from({ length: TICK_COUNT }, (_, i) => (Math.floor(range.nowMs / stepMs) - i) * stepMs)
+  const tickTimesMs = Array.from({ length: TICK_COUNT }, (_, i) => (Math.floor(range.endMs / stepMs) - i) * stepMs)
   const isWithinMargins = (ms: number): boolean => Math.abs(toPercent(range, ms) - 50) < 50 - AXIS_MARGIN_PERCENT
   const isOddTick = (ms: number): boolean => Boolean((ms / stepMs) % 2)
   const labelLength = stepMs < 60_000 ? 'hh:mm:ss'.length : 'hh:mm'.length
