@@ -373,7 +373,7 @@ it('the troubles metric counts every documented event type, except the five that
   ])
 })
 
-it('store.up is 0 while calls fail, and returns to 1 if the store responds or the client stays idle', async () => {
+it('store.up is 0 while calls fail, also for an idle client, and returns to 1 when the store responds', async () => {
   const clock = new VirtualClock()
   const store = faultyStore(memoryStore({ clock }), { clock })
   const leases = createLeases({ store, clock })
@@ -385,18 +385,17 @@ it('store.up is 0 while calls fail, and returns to 1 if the store responds or th
   await callStore()
   expect(await readStoreUp()).toBe(0)
 
-  // An idle client cannot see an outage end, so the down state expires.
-  await clock.advance(300_000)
-  expect(await readStoreUp()).toBe(1)
-
-  // Calls have now been failing for five minutes, so the store counts as down for five more.
-  await callStore()
-  await clock.advance(200_000)
-  expect(await readStoreUp()).toBe(0)
+  // Each collection probes the store, and the next one has the result.
+  const readAfterProbe = async () => {
+    await clock.advance(300_000)
+    await readStoreUp()
+    await clock.advance(1)
+    return readStoreUp()
+  }
+  expect(await readAfterProbe()).toBe(0)
 
   store.heal()
-  await callStore()
-  expect(await readStoreUp()).toBe(1)
+  expect(await readAfterProbe()).toBe(1)
 
   // The background reads of a schedule count too.
   store.always('any', { dropBefore: 'error' })

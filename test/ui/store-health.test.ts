@@ -131,6 +131,8 @@ it("during an outage, a holder's and a waiter's times stay at what was observed"
 
   await page.getByText('Updated 5 min ago').waitFor()
   expect(await page.locator('tbody tr').innerText()).toMatch(/\s30 s\s+1 process, for 30 s/)
+  // The timeline goes on, with one mark for the time before the first visit and one for the outage.
+  expect(await page.locator('.track .unknown').count()).toBe(2)
 })
 
 const setHidden = (page: Page, isHidden: boolean): Promise<unknown> =>

@@ -221,7 +221,7 @@ describe('problems', () => {
     const views = await Promise.all(Array.from({ length: 50 }, () => fetchKeyView(ui, 'mailer')))
 
     expect(new Set(views.map(({ lastHolder }) => lastHolder))).toEqual(new Set(['a']))
-    expect(inspect).toHaveBeenCalledTimes(1)
+    expect(inspect.mock.calls.filter(([key]) => key.endsWith('mailer'))).toHaveLength(1)
   })
 
   it('a late renewal is a problem only for a leader and while it lasts, but stays in the history of any key', async () => {

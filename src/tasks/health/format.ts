@@ -21,4 +21,4 @@ export const NO_TASKS_HINT = 'If you use schedules, elections or partitions, che
 
 /** Shortens a store's error to its cause. An operator needs to know that a write was not sent, but not a read. */
 export const stripUnsentReadPrefix = (message: string): string =>
-  message.replace(/\b(an inspection|a listing|a health check|a test write) was not sent: /g, '')
+  message.replace(/\b(an inspection|a listing|a health check) was not sent: /g, '')

@@ -2,9 +2,8 @@
 //
 // The server is sent a write that changes nothing, which it rejects for the same reasons as an acquire: it is full, is a
 // replica, cannot save, or has too few replicas. For a user who may not write, INFO shows most of those states.
-import { StoreError } from '../../../core/errors.js'
 import { findUnsafePolicy } from '../driver/eviction.js'
-import { errorCodeOf, isForbidden, toStoreError, unwrapStoreError } from '../driver/failure.js'
+import { errorCodeOf, toStoreError, unwrapStoreError } from '../driver/failure.js'
 import type { ServerInfo } from '../driver/info.js'
 import { buildScript } from '../driver/script.js'
 import type { Server } from '../driver/server.js'
@@ -21,7 +20,7 @@ export interface RefusalRules {
   readonly safePolicies: RegExp | undefined
 }
 
-/** The states that INFO shows. `doctor` reports the same ones. */
+/** `doctor` gives the same advice. */
 export const REDIS_REFUSALS = {
   replica: 'a replica rejects writes: connect to the primary',
   cannotSave: 'the server cannot save and rejects writes: check its log and its disk',
@@ -29,7 +28,16 @@ export const REDIS_REFUSALS = {
   belowMinReplicas: 'writes fail with NOREPLICAS: connect replicas, or lower min-replicas-to-write',
 } as const
 
-export const isReplica = (info: ServerInfo): boolean => info.get('role') === 'slave'
+const REFUSAL_BY_CODE: Readonly<Record<string, string>> = {
+  READONLY: REDIS_REFUSALS.replica,
+  MISCONF: REDIS_REFUSALS.cannotSave,
+  OOM: REDIS_REFUSALS.full,
+  NOREPLICAS: REDIS_REFUSALS.belowMinReplicas,
+}
+/** An ACL forbids the write, or a managed service does not offer its command. Neither says anything about locks. */
+const UNAVAILABLE_CODES: readonly string[] = ['NOPERM', 'ERR']
+
+const isReplica = (info: ServerInfo): boolean => info.get('role') === 'slave'
 export const hasFailedToSave = (info: ServerInfo): boolean => info.get('aof_last_write_status') === 'err'
 
 /** A server that evicts makes room instead. Buffers for replicas and the append-only file do not count. */
@@ -53,22 +61,22 @@ export async function findRefusal(server: Server, redisKey: string, rules: Refus
 }
 
 async function askShard(server: Server, key: string, rules: RefusalRules): Promise<string | undefined> {
-  const [rejection, info] = await Promise.all([
+  const [code, info] = await Promise.all([
     tryEmptyWrite(server, key),
     server.readInfo(server.driver.cluster ? key : undefined),
   ])
-  if (rejection === undefined) return findOwnRefusal(info, rules)
-  if (!isForbidden(unwrapStoreError(rejection))) return rejection.message
-  return findServerRefusal(server, info) ?? findOwnRefusal(info, rules)
+  const serverRefusal = code === undefined ? undefined : (REFUSAL_BY_CODE[code] ?? findServerRefusal(server, info))
+  return serverRefusal ?? findOwnRefusal(info, rules)
 }
 
-/** Resolves with the server's error. Rejects if the server does not respond. */
-async function tryEmptyWrite(server: Server, key: string): Promise<StoreError | undefined> {
+/** Resolves with the code of the server's refusal, if any. Rejects if a read would have failed too. */
+async function tryEmptyWrite(server: Server, key: string): Promise<string | undefined> {
   try {
-    await server.run('a test write', buildScript(EMPTY_WRITE_SCRIPT), [key], [])
+    await server.run(LABEL, buildScript(EMPTY_WRITE_SCRIPT), [key], [])
     return undefined
   } catch (error) {
-    if (error instanceof StoreError && errorCodeOf(error.cause) !== undefined) return error
+    const code = errorCodeOf(unwrapStoreError(error)) ?? ''
+    if (code in REFUSAL_BY_CODE || UNAVAILABLE_CODES.includes(code)) return code
     throw error
   }
 }
