@@ -3,10 +3,11 @@
 import type { ClientSession } from 'mongodb'
 import { Mongoose, Schema } from 'mongoose'
 import { describe, expect, it } from 'vitest'
+import { markAdopted } from '../../../../src/core/adopted-grants.js'
 import { RESPONSE_CLOCK_OPTION } from '../../../../src/fence/response-timeouts.js'
 import { StaleTokenError, systemClock } from '../../../../src/index.js'
 import { MongodbDriver } from '../../../../src/stores/mongodb/driver/driver.js'
-import { FenceChecker } from '../../../../src/stores/mongodb/fence/check.js'
+import { FenceChecker, fenceDocumentIds } from '../../../../src/stores/mongodb/fence/check.js'
 import { runInTransaction } from '../../../../src/stores/mongodb/fence/transaction.js'
 import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
@@ -24,6 +25,56 @@ const WRITE_CONFLICT = 112
 const fixture = mongodbFixtureForSuite()
 
 describe('fenced transactions', () => defineFenceTests(fixture))
+
+describe('a new holder', () => {
+  it('raises the token of all stripes with a single update statement', async () => {
+    const db = fixture.connect({ monitorCommands: true })
+    const fence = mongodbFence(db)
+    const key = uniqueName()
+    await fence.transaction(makeGrant(key, 1))
+    const updates: unknown[] = []
+    db.client.on('commandStarted', ({ command }) => updates.push(...(command.updates ?? [])))
+
+    await fence.transaction(makeGrant(key, 2))
+
+    expect(updates).toHaveLength(1)
+  })
+
+  // A stripe without the new token would admit the old holder.
+  it.each([
+    ['none is missing', []],
+    ['prune has deleted the one that it checks', [0]],
+    ['prune has deleted another one', [9]],
+  ])('stores its token and claim in every stripe if %s', async (_, deletedStripes) => {
+    const fence = mongodbFence(fixture.db)
+    const stripes = stringIdCollection(fixture.db, 'holdfast_fence')
+    const grant = makeGrant(uniqueName(), 2)
+    const ids = fenceDocumentIds(grant.key)
+    await fence.transaction(makeGrant(grant.key, 1))
+    await stripes.deleteMany({ _id: { $in: ids.filter((_id, stripe) => deletedStripes.some((n) => n === stripe)) } })
+
+    markAdopted(grant) // so that it checks stripe 0
+    await fence.transaction(grant)
+
+    expect(await stripes.countDocuments({ _id: { $in: ids }, token: 2, claim: grant.claim })).toBe(ids.length)
+  })
+
+  it("conflicts with the old holder's open transaction on a stripe that it does not check", async () => {
+    const fence = mongodbFence(fixture.db)
+    const key = uniqueName()
+    const [oldGrant, newGrant] = [makeGrant(key, 1), makeGrant(key, 2)]
+    const admitNewHolder = (session: ClientSession) => {
+      session.startTransaction()
+      return fence.admit(session, newGrant)
+    }
+    await fence.transaction(oldGrant)
+
+    // Consecutive checks of one fence use different stripes.
+    await fence.transaction(oldGrant, () =>
+      expect(fixture.db.client.withSession(admitNewHolder)).rejects.toMatchObject({ code: WRITE_CONFLICT }),
+    )
+  })
+})
 
 it('install creates the collection only if it is missing', async () => {
   const db = fixture.connect({ monitorCommands: true })
