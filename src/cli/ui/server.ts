@@ -1,6 +1,5 @@
 // The server of `holdfast ui`. It has no login, so it accepts only requests from the same computer.
 import { once } from 'node:events'
-import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { messageOf } from '../../core/causes.js'
 import { createUiHandler, sendNodeResponse } from '../../ui/create-ui.js'
@@ -16,6 +15,9 @@ const OWN_HOST = /^(localhost|127\.0\.0\.1|\[::1\])(:\d+)?$/i
 
 /** Returns the port. The server runs until the process exits. */
 export async function listen(dashboard: Dashboard, port: number): Promise<number> {
+  // Every command loads this file. From Node 22 on, importing node:http also loads undici, which takes as long as
+  // starting Node.
+  const { createServer } = await import('node:http')
   const ui = createUiHandler(dashboard)
   const server = createServer((request, response) => {
     if (OWN_HOST.test(request.headers.host ?? '')) ui(request, response)
