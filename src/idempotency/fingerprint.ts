@@ -57,8 +57,13 @@ const EXACT_DIGITS_MAX = 15
  */
 const ESCAPE_QUOTE_OR_NUMBER = /\\.|"|(\d[\d.]*)(?:[eE][+-]?\d+)?/g
 
+/** A lossy number has a long mantissa, or ends in an exponent of three digits. Text in a string can match too. */
+const MAY_BE_LOSSY = /[\d.]{16}|[eE][+-]?\d{3,}(?:[\s,\]}]|$)/
+
 /** False if a number has too many digits, overflows (1e999) or underflows to zero (1e-999). `json` must be valid. */
 function areNumbersLossless(json: string): boolean {
+  if (!MAY_BE_LOSSY.test(json)) return true
+
   let isInString = false
   for (const [token, mantissa] of json.matchAll(ESCAPE_QUOTE_OR_NUMBER)) {
     if (token === '"') isInString = !isInString

@@ -4,9 +4,14 @@
 
 const LONG_MARK_SEQUENCE = /\p{M}{32}/u
 
+/** Combining marks begin at U+0300, and normalization changes no text that consists of lower code points. */
+const MAY_CHANGE = /[\u0300-\uffff]/
+
 /** Returns the same text as `text.normalize('NFC')`. */
-export const toNfc = (text: string): string =>
-  (LONG_MARK_SEQUENCE.test(text) ? withSortedMarks(text) : text).normalize('NFC')
+export function toNfc(text: string): string {
+  if (!MAY_CHANGE.test(text)) return text
+  return (LONG_MARK_SEQUENCE.test(text) ? withSortedMarks(text) : text).normalize('NFC')
+}
 
 function withSortedMarks(text: string): string {
   const characters = [...text.replace(/\p{M}/gu, (mark) => mark.normalize('NFD'))]
