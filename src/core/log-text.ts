@@ -40,8 +40,10 @@ export function toLogStack(thrown: unknown): string | undefined {
     if (typeof stack !== 'string') return undefined
 
     // A stack begins with the message, whose own lines could pose as frames.
-    const stackWithSafeMessage = typeof message === 'string' ? stack.replace(message, toLogText) : stack
-    return stackWithSafeMessage.split(BREAK_BEFORE_FRAME).map(toLogText).join('\n')
+    const messageStart = typeof message === 'string' ? stack.indexOf(message) : -1
+    const messageEnd = messageStart === -1 ? 0 : messageStart + String(message).length
+    const [restOfHeading, ...frames] = stack.slice(messageEnd).split(BREAK_BEFORE_FRAME)
+    return [stack.slice(0, messageEnd) + restOfHeading, ...frames].map(toLogText).join('\n')
   } catch {
     return undefined
   }
