@@ -4,19 +4,17 @@ import { distantRedis, roundTripNote } from '../measure/distant-redis.js'
 import { localRedis } from '../measure/redis.js'
 import { clusterLocks, redisCluster } from '../measure/redis-cluster.js'
 import { redisLocks } from '../measure/redis-locks.js'
-import { behindWebServer, cacheHits, turnsNote } from '../measure/served.js'
+import { behindWebServer, cacheHits, SERVED_SLICE_MS, TURNS_NOTE } from '../measure/served.js'
 import { onceInRedis } from './idempotency.js'
-
-const SLICE_MS = 250
 
 export default {
   title: 'Requests to a web server, with a distant Redis, a Cluster, or `once`',
-  seconds: (2 * SLICE_MS) / 1_000,
-  comparisons: behindWebServer(SLICE_MS, {
+  seconds: (6 * SERVED_SLICE_MS) / 1_000,
+  comparisons: behindWebServer({
     'A lock in Redis, 1 ms away': redisLocks(distantRedis),
     'A cache hit in Redis, 1 ms away': cacheHits(distantRedis),
     '`once` in Redis': onceInRedis(localRedis),
     'A lock in a Redis Cluster': clusterLocks(redisCluster),
   }),
-  note: async () => `${turnsNote(SLICE_MS)} ${await roundTripNote()}`,
+  note: async () => `${TURNS_NOTE} ${await roundTripNote()}`,
 } satisfies Rates

@@ -49,7 +49,10 @@ export interface RateColumn {
   readonly inFlight: number
   /** How many calls to make between clock readings, for calls that cost about as much as a reading. Default 1. */
   readonly callsPerReading?: number
-  /** Makes each call from a web server's request handler instead of a loop, and adds a column for p99 latency. */
+  /**
+   * Makes each call from a web server's request handler instead of a loop, and adds a column for p99 latency. Such a
+   * column must be the only one of its comparison.
+   */
   readonly isServed?: boolean
 }
 

@@ -17,7 +17,7 @@ import { withCleanups } from './cleanups.js'
 import { orderOf } from './order.js'
 import { comparisonFields, type Figure, type Measured } from './result.js'
 import { spread, spreadOfRounds } from './statistics.js'
-import { serveSlice } from './web-server.js'
+import { countingCalls, WebServer } from './web-server.js'
 
 const SLICE_MS = 40
 /** How many uncounted turns decide between a subject's plain and auto-pipelined client. */
@@ -53,6 +53,7 @@ class ComparisonRun {
   readonly #pace: Pace
   readonly #nowMs: () => number
   readonly #runners: Runner[] = []
+  #webServer: WebServer | undefined
 
   constructor(comparison: Comparison, pace: Pace, nowMs: () => number) {
     this.#comparison = comparison
@@ -63,6 +64,8 @@ class ComparisonRun {
   async measure(defer: Defer): Promise<Measured> {
     const { rounds, onProgress } = this.#pace
     onProgress?.('warm-up')
+    const servedColumn = this.#comparison.columns.find(({ isServed }) => isServed)
+    this.#webServer = servedColumn && (await WebServer.start(servedColumn.inFlight, defer))
     const failedPeers = await this.#openSubjects(defer)
 
     // Warm up with a full round, because shared code such as a database client is only JIT-compiled for all subjects
@@ -79,6 +82,8 @@ class ComparisonRun {
       onProgress?.(`round ${round} of ${rounds}`)
       for (const { column, runners, turns } of columns) turns.push(await this.#runRound(column, runners))
     }
+    await this.#webServer?.drain()
+
     return {
       rounds,
       figures: columns.flatMap(({ column, runners, turns }) => [
@@ -118,6 +123,7 @@ class ComparisonRun {
     const runner = { subject, call, callCounts: [] }
     for (const column of this.#comparison.columns)
       if (runsIn(column, subject)) await this.#runSlice(runner, column, SLICE_MS)
+    await this.#webServer?.drain() // A late failure must not count against the next subject.
     return runner
   }
 
@@ -158,13 +164,8 @@ class ComparisonRun {
   }
 
   async #runSlice(runner: Runner, column: RateColumn, lengthMs = this.#comparison.sliceMs ?? SLICE_MS): Promise<Slice> {
-    if (!column.isServed) return { rate: await this.#runLoops(runner, column, lengthMs) }
-    const handle = (worker: number) => {
-      const n = runner.callCounts[worker] ?? 0
-      runner.callCounts[worker] = n + 1
-      return runner.call(worker, n)
-    }
-    return serveSlice(handle, column.inFlight, lengthMs)
+    if (this.#webServer === undefined) return { rate: await this.#runLoops(runner, column, lengthMs) }
+    return this.#webServer.runSlice(countingCalls(runner.call, runner.callCounts), lengthMs)
   }
 
   /** Returns calls per second. The slice lasts until its last call has returned. */
