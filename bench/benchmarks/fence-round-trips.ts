@@ -10,7 +10,6 @@ import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
 import { createPgPool } from '../../test/stores/postgres/clients.js'
 import type { Defer, SampledSubject, Samples } from '../harness/benchmark.js'
-import { spread } from '../harness/statistics.js'
 import {
   BY_HAND,
   GRANT_STEPS,
@@ -25,10 +24,6 @@ import {
 import { redisAt } from '../measure/redis.js'
 import { countingProxy } from '../measure/round-trips.js'
 
-/**
- * Taking the median of several calls excludes occasional traffic: authentication, heartbeats and preparing statements.
- */
-const CALLS = 7
 /** Each column has a title, a method of `Writes`, and a pattern of grants from `GRANT_STEPS`. */
 const COLUMNS = [
   ['by hand', BY_HAND, 'new token'],
@@ -60,9 +55,7 @@ function createSubject(
         const write = writes[method]
         if (write === undefined) continue
         const grantForCall = grantSequence(column, GRANT_STEPS[step])
-        const counts: number[] = []
-        for (let n = 0; n < CALLS; n++) counts.push(await proxy.roundTripsOf(() => write(grantForCall(n))))
-        sample[column] = spread(counts).median
+        sample[column] = await proxy.usualRoundTrips((n) => write(grantForCall(n)))
       }
       return sample
     },

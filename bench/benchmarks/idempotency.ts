@@ -6,7 +6,15 @@ import { once, type Records } from 'holdfast/idempotency'
 import { mysqlRecords } from 'holdfast/mysql'
 import { sqliteRecords } from 'holdfast/sqlite'
 import type { ResultSetHeader } from 'mysql2/promise'
-import { type Call, type Comparison, type Defer, MANY, ONE, type Rates } from '../harness/benchmark.js'
+import {
+  type Call,
+  type Comparison,
+  type Defer,
+  MANY,
+  ONE,
+  type RateSubject,
+  type Rates,
+} from '../harness/benchmark.js'
 import { openPlainSqlite, SQLITE_SLICE_MS } from '../measure/drivers.js'
 import { handWritten, type PlainRedis } from '../measure/hand-written.js'
 import { mysqlPool } from '../measure/mysql.js'
@@ -75,19 +83,19 @@ function sqliteBaseline(defer: Defer): Call {
 
 type Open<Value> = (defer: Defer) => Promise<Value> | Value
 
+export const onceSubject = (store: string, openRecords: Open<Records>): RateSubject => ({
+  name: `${store}, once()`,
+  async open(defer) {
+    const records = await openRecords(defer)
+    defer(() => records.close())
+    return () => once(records, { key: newKey(), fingerprint: FINGERPRINT }, work)
+  },
+})
+
 const createComparison = (store: string, openBaseline: Open<Call>, openRecords: Open<Records>): Comparison => ({
   columns: [ONE, MANY],
   baseline: { name: `${store}, two writes`, open: openBaseline },
-  subjects: [
-    {
-      name: `${store}, once()`,
-      async open(defer) {
-        const records = await openRecords(defer)
-        defer(() => records.close())
-        return () => once(records, { key: newKey(), fingerprint: FINGERPRINT }, work)
-      },
-    },
-  ],
+  subjects: [onceSubject(store, openRecords)],
 })
 
 export function onceInRedis(connect: Connect): Comparison {

@@ -100,6 +100,9 @@ function librarySubject(library: Library, level: Setup['level'], connect: Connec
   }
 }
 
+export const holdfastHit = (connect: Connect, callOf = getOne): RateSubject =>
+  librarySubject(holdfast, 'redis', connect, callOf)
+
 export function redisHits(connect: Connect, columns: readonly RateColumn[], callOf: CallOf): Comparison {
   const { baseline, alternatives } = handWritten('GET, JSON.parse', (open, defer) =>
     openFilled(async (load) => plainReader(await open(connect, defer), load), callOf, defer),
@@ -114,7 +117,7 @@ export function redisHits(connect: Connect, columns: readonly RateColumn[], call
   return {
     columns,
     baseline,
-    subjects: [librarySubject(holdfast, 'redis', connect, callOf), ...peers, ...alternatives],
+    subjects: [holdfastHit(connect, callOf), ...peers, ...alternatives],
   }
 }
 

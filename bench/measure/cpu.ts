@@ -11,7 +11,7 @@ export function ownCpuMs(): number {
   return (user + system) / 1_000
 }
 
-/** Returns the CPU time of all descendants of this process. Requires Linux. */
+/** Returns the CPU time of all descendants of this process, except the load generator. Requires Linux. */
 export function serverCpuMs(): number {
   const processes = readdirSync('/proc').flatMap((name) => (/^\d+$/.test(name) ? (readStat(name) ?? []) : []))
   const descendantsCpuMs = (pid: number): number =>
@@ -19,10 +19,11 @@ export function serverCpuMs(): number {
   return descendantsCpuMs(process.pid)
 }
 
-/** Returns undefined if the process has exited. The CPU time includes its children that have exited. */
+/** Returns undefined for h2load, or if the process has exited. The CPU time includes its children that have exited. */
 function readStat(pid: string): { pid: number; parent: number; cpuMs: number } | undefined {
   try {
     const text = readFileSync(`/proc/${pid}/stat`, 'utf8')
+    if (text.includes('(h2load)')) return undefined
     // Skip the command name, which is in parentheses and may contain spaces. After it, field 1 is the parent's pid, and
     // fields 11 to 14 are utime, stime, cutime and cstime.
     const fields = text

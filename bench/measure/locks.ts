@@ -9,20 +9,12 @@ export const workerKey = (subject: string, worker: number, n: number): string =>
 
 type Open<Value> = (defer: Defer) => Promise<Value> | Value
 
-/** Opens a client on a store, for the benchmarks that no setup function covers. */
-export const leasesOn =
-  (openStore: Open<LeaseStore>): Open<Leases> =>
-  async (defer) => {
-    const leases = createLeases({ store: await openStore(defer), ttlMs: TTL_MS })
-    defer(() => leases.close())
-    return leases
-  }
-
 /** The bare call: `acquire` and `release`, without a signal or a time limit. */
 export const acquireSubject = (openStore: Open<LeaseStore>, name = HOLDFAST): RateSubject => ({
   name,
   async open(defer) {
-    const leases = await leasesOn(openStore)(defer)
+    const leases = createLeases({ store: await openStore(defer), ttlMs: TTL_MS })
+    defer(() => leases.close())
     return async (worker, n) => (await leases.acquire(workerKey('own', worker, n))).release()
   },
 })

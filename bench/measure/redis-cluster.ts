@@ -1,13 +1,13 @@
 // Runs the lock comparison on a Redis Cluster. The keys are spread over its three nodes, unless the prefix has a hash
 // tag.
 import { once } from 'node:events'
-import { redisConnection, redisStore } from 'holdfast/redis'
 import { Cluster, type Redis } from 'ioredis5'
 import { RedisCluster } from '../../test/servers/redis.js'
-import { type Comparison, HOLDFAST } from '../harness/benchmark.js'
-import { holdSubject, leasesOn } from './locks.js'
-import { type Connect, clientFactory } from './redis.js'
+import { type Comparison, type Defer, HOLDFAST } from '../harness/benchmark.js'
+import { holdSubject } from './locks.js'
+import type { Connect } from './redis.js'
 import { redisLocks } from './redis-locks.js'
+import { setUpRedis } from './setups.js'
 
 let cluster: Promise<RedisCluster> | undefined
 
@@ -22,10 +22,7 @@ export const redisCluster: Connect = async (defer, options) => {
 }
 
 export function clusterLocks(connect: Connect): Comparison {
-  const openTagged = leasesOn(async (defer) => {
-    const connection = redisConnection(await clientFactory(connect, defer))
-    defer(() => connection.close())
-    return redisStore(connection, { prefix: '{holdfast}:' })
-  })
+  const prefix = { leases: '{holdfast}:', records: 'holdfast-record:' }
+  const openTagged = async (defer: Defer) => (await setUpRedis(connect, defer, { prefix })).leases
   return redisLocks(connect, [holdSubject(openTagged, `${HOLDFAST}, hash tag`)])
 }

@@ -4,13 +4,17 @@ import { type AddressInfo, connect, createServer } from 'node:net'
 import { pipeline } from 'node:stream'
 import { tcpProxy } from 'holdfast/testing/proxy'
 import type { Defer } from '../harness/benchmark.js'
+import { spread } from '../harness/statistics.js'
 
 /** Responses are delayed, so that pipelined requests all arrive before the first response, and count once. */
 const DELAY_MS = 5
+/** The median of several calls excludes occasional traffic: authentication, heartbeats and preparing statements. */
+const CALLS = 7
 
 export interface CountingProxy {
   readonly port: number
-  roundTripsOf(call: () => Promise<unknown>): Promise<number>
+  /** Returns the median for several calls, which are numbered from 0. */
+  usualRoundTrips(call: (n: number) => Promise<unknown>): Promise<number>
 }
 
 export async function countingProxy(serverPort: number, defer: Defer): Promise<CountingProxy> {
@@ -36,10 +40,14 @@ export async function countingProxy(serverPort: number, defer: Defer): Promise<C
 
   return {
     port: (proxy.address() as AddressInfo).port,
-    async roundTripsOf(call) {
-      const before = roundTrips
-      await call()
-      return roundTrips - before
+    async usualRoundTrips(call) {
+      const counts: number[] = []
+      for (let n = 0; n < CALLS; n++) {
+        const before = roundTrips
+        await call(n)
+        counts.push(roundTrips - before)
+      }
+      return spread(counts).median
     },
   }
 }

@@ -1,5 +1,5 @@
 // Opens Holdfast with the setup functions, as the guides do.
-import { type Holdfast, postgresHoldfast, redisHoldfast } from 'holdfast/setup'
+import { type Holdfast, postgresHoldfast, type RedisHoldfastOptions, redisHoldfast } from 'holdfast/setup'
 import pg from 'pg'
 import type { Defer } from '../harness/benchmark.js'
 import { TTL_MS } from './locks.js'
@@ -8,14 +8,17 @@ import { type Connect, clientFactory } from './redis.js'
 
 const leases = { ttlMs: TTL_MS }
 
-export async function setUpRedis(connect: Connect, defer: Defer): Promise<Holdfast> {
-  const holdfast = redisHoldfast(await clientFactory(connect, defer), { leases })
+export async function setUpRedis(connect: Connect, defer: Defer, options?: RedisHoldfastOptions): Promise<Holdfast> {
+  const holdfast = redisHoldfast(await clientFactory(connect, defer), { leases, ...options })
   defer(() => holdfast.close())
   return holdfast
 }
 
-export async function setUpPostgres(defer: Defer): Promise<Holdfast> {
-  const holdfast = postgresHoldfast(pg, (await postgresServer()).url, { schema: 'public', leases })
+/** `port` is that of a proxy in front of the shared server. */
+export async function setUpPostgres(defer: Defer, port?: number): Promise<Holdfast> {
+  const url = new URL((await postgresServer()).url)
+  if (port !== undefined) url.port = String(port)
+  const holdfast = postgresHoldfast(pg, url.href, { schema: 'public', leases })
   defer(() => holdfast.close())
   return holdfast
 }
