@@ -22,7 +22,7 @@ export class UsageError extends Error {}
 export const USAGE = `npm run bench -- NAME|all|headlines [--peers] [--write] [--json FILE] [--rounds N] [--seconds S]
 npm run bench -- compare FIRST.json SECOND.json
 
-  headlines     the benchmarks of the README's table
+  headlines     the benchmarks that the README cites
   --peers       other libraries as well (\`npm ci\` in bench/peers)
   --write       keeps the result in bench/results, and rewrites its figures in the docs; needs --peers
   --json FILE   writes the result of one benchmark, for compare

@@ -5,7 +5,7 @@ import type { Figure, Measured } from './result.js'
 import { isWinner } from './winner.js'
 
 /** Follows the figure of a library that ran on an auto-pipelined client. */
-export const PIPELINED_MARK = '†'
+const PIPELINED_MARK = '†'
 
 export function table(measured: Measured): string {
   const { figures, notes, rounds } = measured

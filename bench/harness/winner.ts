@@ -14,7 +14,7 @@ export function isWinner(figure: Figure, { figures, rounds }: Measured): boolean
 }
 
 /** Returns the baseline's figure in the same column, with a rate converted to the ratio 1. */
-export function baselineOf(figure: Figure, figures: readonly Figure[]): Figure | undefined {
+function baselineOf(figure: Figure, figures: readonly Figure[]): Figure | undefined {
   // A table can have several baselines, each of which precedes its rows.
   const earlier = figures.slice(0, figures.indexOf(figure)).filter(({ table }) => table === figure.table)
   const baselineRow = earlier.filter(({ unit }) => unit === '/s').at(-1)?.row
@@ -28,7 +28,7 @@ export const opponentsOf = ({ table, column, row, against }: Figure, figures: re
     (other) => other.table === table && other.column === column && (other.row === against || other.against === row),
   )
 
-export function beats(figure: Figure, opponent: Figure): boolean {
+function beats(figure: Figure, opponent: Figure): boolean {
   const [own, other] = [roundedRange(figure), roundedRange(opponent)]
   return (figure.better ?? opponent.better) === 'higher' ? own.min > other.max : own.max < other.min
 }

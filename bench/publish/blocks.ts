@@ -14,13 +14,17 @@ const NO_RESULT = 'Not measured.'
 export const blockNames = (text: string): string[] => [...text.matchAll(BLOCK)].map(([, , name = '']) => name)
 
 export function fillBlocks(text: string, results: readonly Result[], comparisonPage: string): string {
-  const fill = (name: string) => (name === 'comparison' ? comparison(comparisonPage) : renderBlock(name, results))
+  const shownBenches = blockNames(text).map((name) => name.split(':')[0])
+  const fill = (name: string) => {
+    if (name === 'comparison') return comparison(comparisonPage)
+    if (name === 'machine') return describeMachines(results.filter(({ bench }) => shownBenches.includes(bench)))
+    return renderBlock(name, results)
+  }
   return text.replace(BLOCK, (_, start, name, end) => `${start}\n${fill(name) ?? NO_RESULT}\n\n${end}`)
 }
 
 function renderBlock(name: string, results: readonly Result[]): string | undefined {
   if (name === 'chart') return chart(results) && `![${CHART_TITLE}](${CHART_FILE})`
-  if (name === 'machine') return describeMachines(results)
   if (name === 'headlines') return headlines(results)
 
   const [bench, part] = name.split(':')

@@ -1,4 +1,4 @@
-// Draws the chart on the benchmarks page, which compares the lock libraries on a local Redis. It is an SVG with a light
+// Draws the chart in bench/README.md, which compares the lock libraries on a local Redis. It is an SVG with a light
 // and a dark scheme.
 import { HOLDFAST, MANY, ONE } from '../harness/benchmark.js'
 import type { Figure, Result } from '../harness/result.js'

@@ -11,7 +11,7 @@ import { COMPARISON_PAGE } from './comparison.js'
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 const RESULTS = 'bench/results'
 export const PAGE = 'docs/reference/benchmarks.md'
-/** Has the method, and the results that only maintainers need. */
+/** Has the method, and the more detailed results. */
 export const MAINTAINERS_PAGE = 'bench/README.md'
 
 export async function publish(result: Result, root = ROOT): Promise<void> {
@@ -37,6 +37,6 @@ export async function rendered(root = ROOT): Promise<Map<string, string>> {
   for (const path of [PAGE, MAINTAINERS_PAGE, 'README.md'])
     texts.set(path, fillBlocks(await read(path), results, comparisonPage))
   const svg = chart(results)
-  if (svg !== undefined) texts.set(join(PAGE, '..', CHART_FILE), svg)
+  if (svg !== undefined) texts.set(join(MAINTAINERS_PAGE, '..', CHART_FILE), svg)
   return texts
 }

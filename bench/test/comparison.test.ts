@@ -95,6 +95,10 @@ describe('rendering results', () => {
     )
   })
 
+  it('the summary counts two versions of a library once', () => {
+    expect(summarize(renderPage().replaceAll('| b 1.0 |', '| a 2.0 |'))).toContain('The best of 1 other lock')
+  })
+
   it('the summary counts the caches that keep a stale value in Redis, and credits one that avoids it in memory', () => {
     expect(summarize(renderPage())).toMatch(/1 of the 2 other caches .* in Redis\. c avoids that .* in memory\.$/)
   })
@@ -111,7 +115,7 @@ describe('the stored results', async () => {
     return new Set(cells.flatMap((cell) => SETTINGS.flatMap((settings) => cell[settings].map(({ result }) => result))))
   }
 
-  it('the comparison page and results.md are generated from them', async () => {
+  it('the comparison page, the tuned settings and results.md are generated from them', async () => {
     for (const [path, expectedText] of await renderComparison()) {
       expect(await readRepositoryFile(path), path).toBe(expectedText)
     }

@@ -8,7 +8,6 @@ import { check, load, names } from '../harness/catalogue.js'
 import { readOptions, UsageError } from '../harness/options.js'
 import { blockNames } from '../publish/blocks.js'
 import { MAINTAINERS_PAGE, PAGE } from '../publish/files.js'
-import { HEADLINE_BENCHES, HEADLINES } from '../publish/headlines.js'
 
 describe('the command line of the benchmarks', () => {
   it('parses the name and options of a benchmark, and has defaults for all of them', () => {
@@ -62,17 +61,13 @@ describe('the catalogue of benchmarks', () => {
     for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('title')
 
     const read = (path: string) => readFile(new URL(`../../${path}`, import.meta.url), 'utf8')
-    const blocks = [...blockNames(await read(PAGE)), ...blockNames(await read(MAINTAINERS_PAGE))]
+    // Each page describes the machines of its own tables.
+    const blocks = blockNames(`${await read(PAGE)}${await read(MAINTAINERS_PAGE)}`).filter((name) => name !== 'machine')
     expect(blocks).toEqual([...new Set(blocks)])
 
-    // A block is named after its benchmark, with an optional suffix after a colon. Two belong to no benchmark.
+    // A block is named after its benchmark, with an optional suffix after a colon. The chart is the exception.
     const shownNames = new Set(blocks.map((name) => name.split(':')[0]))
-    expect([...shownNames].sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
-  })
-
-  it('the README shows at most six rows, and their benchmarks run 21 rounds', async () => {
-    expect(HEADLINES.length).toBeLessThanOrEqual(6)
-    for (const name of HEADLINE_BENCHES) expect((await load(name)).rounds, name).toBe(21)
+    expect([...shownNames].sort()).toEqual([...(await names()), 'chart'].sort())
   })
 
   it.each([

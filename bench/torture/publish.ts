@@ -1,9 +1,9 @@
-// Stores the results of the lock tests and the cache races, and regenerates the docs from them. On the comparison page,
-// each generated block lies between `<!--comparison:NAME-->` and `<!--/comparison-->`.
+// Stores the results of the lock tests and the cache races, and regenerates the docs from them. On the comparison page
+// and in bench/README.md, each generated block lies between `<!--comparison:NAME-->` and `<!--/comparison-->`.
 import { readFile, writeFile } from 'node:fs/promises'
 import { type RaceResults, renderRaces } from '../cache-races/page.js'
 import { COMPARISON_PAGE } from '../publish/comparison.js'
-import { rewriteDocs } from '../publish/files.js'
+import { MAINTAINERS_PAGE, rewriteDocs } from '../publish/files.js'
 import { renderDetails, renderLockBlocks } from './page.js'
 import type { LockResults } from './results.js'
 
@@ -25,7 +25,7 @@ export async function readStoredResults(): Promise<{ locks: LockResults; races: 
 export function fillPage(page: string, locks: LockResults, races: RaceResults): string {
   const blocks: Record<string, string> = { ...renderLockBlocks(locks), races: renderRaces(races) }
   return page.replace(BLOCK, (_, start, name, end) => {
-    if (blocks[name] === undefined) throw new Error(`${COMPARISON_PAGE} has an unknown block: ${name}`)
+    if (blocks[name] === undefined) throw new Error(`unknown block: comparison:${name}`)
     return `${start}\n${blocks[name]}\n\n${end}`
   })
 }
@@ -35,6 +35,7 @@ export async function renderComparison(): Promise<Map<string, string>> {
   const { locks, races } = await readStoredResults()
   return new Map([
     [COMPARISON_PAGE, fillPage(await readRepositoryFile(COMPARISON_PAGE), locks, races)],
+    [MAINTAINERS_PAGE, fillPage(await readRepositoryFile(MAINTAINERS_PAGE), locks, races)],
     [DETAILS_PAGE, `${renderDetails(locks)}\n`],
   ])
 }
