@@ -2,8 +2,7 @@
 // timeline, which is built from polls, it shows what the task itself has recorded in the store.
 import type { ComponentChildren } from 'preact'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
-import type { TaskStatus, TermEnding } from '../src/tasks/health/status.js'
-import { HISTORY_ENTRIES_MAX } from '../src/tasks/health/stored-text.js'
+import { HISTORY_ENTRIES_MAX, type TaskStatus, type TermEnding } from '../src/tasks/health/status.js'
 import { describeOpenTerm, formatRunDuration, OutcomeTag } from './cells.js'
 import { escapeUnprintable, formatTimestamp } from './format.js'
 import { ProcessLabel } from './frame.js'

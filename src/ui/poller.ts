@@ -172,12 +172,14 @@ export class Poller {
 
   /** Updates a task in `health` after `inspect` has read its records, so that its problems follow an action at once. */
   rebuildTaskStatus(name: string): void {
-    const { health, history } = this
+    const { history } = this
+    const health = this.#listedHealth
     if (health === undefined) return
     const tasks = health.tasks.flatMap((task) =>
       task.key === name ? (buildTaskStatus(name, history.recordOf, health.nowMs) ?? []) : task,
     )
-    this.health = { ...health, tasks }
+    this.#listedHealth = { ...health, tasks }
+    this.#updateHealth()
   }
 
   readonly #pollAndReschedule = singleFlight(async (): Promise<void> => {

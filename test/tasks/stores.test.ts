@@ -161,7 +161,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (storeName, startBackend)
 
   it.each([false, true])('a revocation for one claim spares the next holder, with force: %s', async (force) => {
     const key = `handover-${force}`
-    const [first, second] = clients as [OperatorClient, OperatorClient]
+    const [first, second] = clients as [Leases, Leases]
     const readClaim = async () => (await firstStore.inspect(`app/${key}`))?.claim
     const lease = await first.acquire(key, { waitMs: WAIT_MS })
     const oldClaim = await readClaim()

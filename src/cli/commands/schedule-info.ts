@@ -5,8 +5,13 @@ import { formatRoughDuration } from '../../tasks/health/format.js'
 import { inferRunAwaitingPermit, type WaitingRunKind } from '../../tasks/health/permit-waits.js'
 import { detectProblems } from '../../tasks/health/problems.js'
 import { inferSingleRun } from '../../tasks/health/single-run.js'
-import type { ScheduleStatus, SingleRun, TaskStatus, TermStatus } from '../../tasks/health/status.js'
-import { HISTORY_ENTRIES_MAX } from '../../tasks/health/stored-text.js'
+import {
+  HISTORY_ENTRIES_MAX,
+  type ScheduleStatus,
+  type SingleRun,
+  type TaskStatus,
+  type TermStatus,
+} from '../../tasks/health/status.js'
 import type { ScheduleInfoFields } from '../../tasks/inspect.js'
 import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { ON_TIME_TOLERANCE_MS } from '../../tasks/schedule/rules.js'
