@@ -1,5 +1,5 @@
 // `decide` chooses a job's next step from its stored records. These cases follow the table of states in
-// docs/internals/schedules.md row by row. The job runs every hour, and its latest run is usually that of 10:00.
+// src/tasks/schedule/README.md row by row. The job runs every hour, and its latest run is usually that of 10:00.
 import { expect, it } from 'vitest'
 import { fixed } from '../../../src/index.js'
 import { decide } from '../../../src/tasks/schedule/decide.js'

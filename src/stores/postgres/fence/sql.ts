@@ -5,7 +5,7 @@
 //
 // Besides the resource's row and advisory lock, a check uses marks, which show its token to other sessions, and a
 // token's gate, which a new holder closes to keep the old holder out. locks-sql.ts explains these locks, and
-// docs/internals/postgres-fence.md traces a takeover.
+// README.md traces a takeover.
 //
 // Taking a lock is a side effect, and only `case` fixes the order in which Postgres evaluates conditions. In the
 // decision tables, the first matching row applies. `table` is always a quoted name.
