@@ -1,4 +1,4 @@
-// The README says that its lock rows measure the setup and the call that the guides show. These tests watch them.
+// The README says that its figures for locks measure the setup and the call that the guides show. These tests watch them.
 import { postgresHoldfast, redisHoldfast } from 'holdfast/setup'
 import { expect, it, vi } from 'vitest'
 import postgres from '../benchmarks/postgres.js'
@@ -6,7 +6,6 @@ import redis from '../benchmarks/redis.js'
 import server from '../benchmarks/server.js'
 import { HOLDFAST, type Rates } from '../harness/benchmark.js'
 import { withCleanups } from '../harness/cleanups.js'
-import { HEADLINES } from '../publish/headlines.js'
 
 vi.mock('holdfast/setup', async (importOriginal) => {
   const original = await importOriginal<typeof import('holdfast/setup')>()
@@ -17,17 +16,22 @@ vi.mock('holdfast/setup', async (importOriginal) => {
   }
 })
 
-const BENCHMARKS: Record<string, Rates> = { postgres, redis, server }
+const ROWS: { title: string; benchmark: Rates; table?: string }[] = [
+  { title: 'Redis with one caller', benchmark: redis },
+  { title: 'Postgres with one caller', benchmark: postgres },
+  { title: 'Redis behind a web server', benchmark: server, table: 'A lock in Redis' },
+  { title: 'Postgres behind a web server', benchmark: server, table: 'A lock in Postgres' },
+]
 
-it.each(HEADLINES.filter(({ title }) => title.startsWith('A lock')))(
-  '$title with $callers in flight calls hold with maxHoldMs, and the work reads signal',
-  async ({ title: headline, bench, table }) => {
-    const comparison = BENCHMARKS[bench]?.comparisons.find(({ title }) => title === table)
+it.each(ROWS)(
+  'a lock in $title calls hold with maxHoldMs, and the work reads signal',
+  async ({ title: row, benchmark, table }) => {
+    const comparison = benchmark.comparisons.find(({ title }) => title === table)
     const subject = comparison?.subjects.find(({ name }) => name === HOLDFAST)
 
     const calls = await withCleanups(async (defer) => {
       const call = await subject?.open(defer)
-      const setUp = headline.endsWith('Postgres') ? vi.mocked(postgresHoldfast) : vi.mocked(redisHoldfast)
+      const setUp = row.startsWith('Postgres') ? vi.mocked(postgresHoldfast) : vi.mocked(redisHoldfast)
       const hold = vi.spyOn(setUp.mock.results.at(-1)?.value.leases, 'hold')
       await call?.(0, 0)
       return hold.mock.calls as unknown[][]
