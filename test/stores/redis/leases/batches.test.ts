@@ -27,13 +27,14 @@ function setUp(callOverrides: Partial<ScriptCall> = {}) {
   const batcher = new ScriptBatcher(server, '')
 
   /** The first letter of the key is the id of the call, so only keys with the same first letter can share a batch. */
-  const runOperation = (key: string, extraArg?: string) =>
-    batcher.run(
-      { id: key.charAt(0), label: '', script: 'renew', args: ['common'], confirm: false, ...callOverrides },
+  const runOperation = (key: string, extraArg = '', parse = (reply: unknown): unknown => reply) =>
+    batcher.run({
+      call: { id: key.charAt(0), label: '', script: 'renew', args: ['common'], confirm: false, ...callOverrides },
       key,
-      [key],
+      args: [key],
       extraArg,
-    )
+      parse,
+    })
 
   /** Runs an operation for each key concurrently, checks that each gets its own reply, and returns the batches. */
   async function runAndGetBatches(...keys: string[]) {
@@ -90,6 +91,15 @@ it("urgent operations with an extra argument, such as a quorum's, are not sent e
   expect(run).toHaveBeenCalledTimes(0)
 })
 
+it('an urgent operation with an extra argument is sent at once if the server is idle', () => {
+  const { server, runOperation } = setUp({ urgent: true })
+  server.idle = true
+
+  void runOperation('a1', '42')
+
+  expect(server.lastArgs).toEqual(['common', 'a1', '42'])
+})
+
 it('once 64 operations are in flight, urgent ones wait for the end of the turn, and go in batches of 64', async () => {
   const { runAndGetBatchSizes } = setUp({ urgent: true })
 
@@ -118,6 +128,21 @@ it('a batch includes the extra argument of each operation only if at least one i
 
   await Promise.all([runOperation('a1'), runOperation('a2', 'rare')])
   expect(server.lastArgs).toEqual(['common', 'a1', 'a2', '', 'rare'])
+})
+
+it('a reply that cannot be parsed fails only its own operation of a batch', async () => {
+  const { runOperation } = setUp()
+  const reason = new Error('not a lease')
+  const failToParse = (): never => {
+    throw reason
+  }
+
+  const results = await Promise.allSettled([runOperation('a1', '', failToParse), runOperation('a2')])
+
+  expect(results).toEqual([
+    { status: 'rejected', reason },
+    { status: 'fulfilled', value: 'a2' },
+  ])
 })
 
 it('while a slot migrates, its operations are sent one by one, and batching resumes later', async () => {
