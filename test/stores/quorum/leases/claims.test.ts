@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { ClaimRegistry } from '../../../../src/stores/quorum/leases/claims.js'
 
 it('a quorum with many claims deletes the expired ones and keeps the others', () => {
-  const claims = new ClaimRegistry(3)
+  const claims = new ClaimRegistry()
   claims.getOrCreate('long', { holder: 'a', ttlMs: 60_000 }, 0)
 
   // The registry is pruned only once it has a thousand claims.
