@@ -59,7 +59,7 @@ export const deadlineMutations: readonly Mutation[] = [
     name: 'no-alarm-at-the-deadline',
     guard: 'the abort event is dispatched at the deadline',
     file: LEASE_HANDLE_FILE,
-    find: 'Math.min(this.#endsAtMs, this.#nextRenewalAtMs)',
+    find: 'Math.min(this.#endsAtMs(), this.#nextRenewalAtMs)',
     replace: 'this.#nextRenewalAtMs',
     scenario: 'lossy',
     seeds: 40,
