@@ -1,9 +1,10 @@
 // Validates the options of `shutdownOnSignals`, and fills in their defaults.
-import type { LockClient } from '../client/api.js'
-import { DEFAULT_DRAIN_MS } from '../client/close.js'
+
 import { checkDuration, checkFunction, checkMethods } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
+import type { LockMethods } from '../locks/api.js'
+import { DEFAULT_DRAIN_MS } from '../locks/close.js'
 import { type NodeServer, SERVER_METHODS } from './server.js'
 
 /**
@@ -21,7 +22,7 @@ export interface ShutdownOptions {
    * The client from `createLeases`. Pass it even if `close` closes it, because the limits depend on its `drainMs`.
    * A wrapper with only a `close` method fits this type, but is rejected: close the wrapper in the option `close`.
    */
-  leases?: Pick<LockClient, 'close'> | undefined
+  leases?: Pick<LockMethods, 'close'> | undefined
   /** A server of `node:http`, `https` or `http2`: `app.server` in Fastify, and `app.getHttpServer()` in NestJS. */
   server?: NodeServer | undefined
   /** Queue workers and your own background work. Read at the signal. Each `close` is awaited while locks still work. */

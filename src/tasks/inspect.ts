@@ -1,11 +1,12 @@
 // Tasks keep their shared state in registers: long-lived leases such as `job#last`, whose `meta` holds a value. In
 // `leases.inspect` and `leases.list`, those would look like locks. So this file hides them, and presents the state of
 // a schedule under the schedule's own name instead.
-import type { ClientContext } from '../client/context.js'
-import { inspectRecord, type LeaseInfo, toLeaseInfo } from '../client/inspect.js'
-import { readTaskStateNumber } from '../client/task-kinds.js'
+
 import type { CallTimeouts } from '../core/hedged-call.js'
 import { compareUtf8 } from '../core/keys.js'
+import type { LocksContext } from '../locks/context.js'
+import { inspectRecord, type LeaseInfo, toLeaseInfo } from '../locks/inspect.js'
+import { readTaskStateNumber } from '../locks/task-kinds.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { isTombstone, keyFitsStore } from './cas-register.js'
 import { buildScheduleStatus, isTaskRegister, type RecordLookup } from './health/records.js'
@@ -50,7 +51,7 @@ export function buildScheduleInfo(name: string, getRecord: RecordLookup): Schedu
 }
 
 export async function inspectWithSchedule(
-  context: ClientContext,
+  context: LocksContext,
   key: string,
   timeouts: CallTimeouts,
 ): Promise<LeaseInfo> {

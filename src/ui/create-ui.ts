@@ -1,9 +1,10 @@
 // `createUi` makes the HTTP request handler that serves the web UI. This file adapts both Node's requests and
 // web-standard requests to routes.ts, which answers them with data from a `Dashboard`.
-import type { ClientInternals, LockClient } from '../client/client.js'
+
 import { checkBoolean } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
+import type { ClientInternals, LockMethods } from '../locks/locks.js'
 import { DEFAULT_THRESHOLDS } from '../tasks/health/problems.js'
 import { Dashboard, type DashboardOptions } from './dashboard.js'
 import { type RouteResponse, route } from './routes.js'
@@ -14,7 +15,7 @@ const LINGER_MS = 3_600_000
 /** Options of `createUi`. */
 export interface UiOptions {
   /** The client whose store and prefix the page shows. */
-  readonly leases: LockClient
+  readonly leases: LockMethods
   /** Adds buttons to stop holders, free keys, run, retry or pause schedules, and forget tasks. Default false. */
   readonly actions?: boolean | undefined
 }
@@ -58,7 +59,7 @@ export function createUi(options: UiOptions): Ui {
   return createUiHandler(createDashboard(leases, { hasActions: checkBoolean('actions', actions) }))
 }
 
-export function getClientInternals(leases: LockClient): ClientInternals {
+export function getClientInternals(leases: LockMethods): ClientInternals {
   // `instanceof` would fail if the client comes from the ES module build and this code from CommonJS, or the reverse.
   const internals: ClientInternals | undefined = Object(leases).internals
   if (internals?.context === undefined) throw new InvalidArgumentError('leases', leases, 'must be made by createLeases')
@@ -66,7 +67,7 @@ export function getClientInternals(leases: LockClient): ClientInternals {
 }
 
 /** `settings` lets the CLI set options that `createUi` does not offer. */
-export function createDashboard(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
+export function createDashboard(leases: LockMethods, settings: Partial<DashboardOptions>): Dashboard {
   const internals = getClientInternals(leases)
   const { store, prefix } = internals.context
   const storeName = prefix === '' ? store.name : `${store.name} · ${prefix}`

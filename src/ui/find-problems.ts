@@ -1,6 +1,7 @@
 // `findProblems` gives a program the problems that the web UI and `holdfast check` show.
-import type { LockClient } from '../client/client.js'
+
 import { ClosedError } from '../core/errors.js'
+import type { LockMethods } from '../locks/locks.js'
 import { HealthReader, storeDownSnapshot } from '../tasks/health/health-reader.js'
 import { DEFAULT_THRESHOLDS, detectProblems } from '../tasks/health/problems.js'
 import { getClientInternals } from './create-ui.js'
@@ -28,7 +29,7 @@ export interface Problem {
  * for (const { name, key, detail } of await findProblems(leases)) console.warn(name, key, detail)
  * ```
  */
-export async function findProblems(leases: LockClient): Promise<Problem[]> {
+export async function findProblems(leases: LockMethods): Promise<Problem[]> {
   const { context } = getClientInternals(leases)
   if (context.closed) throw new ClosedError()
 

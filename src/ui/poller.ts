@@ -2,11 +2,12 @@
 // browsers share the same polls, and the interval grows with the time that a listing takes. Polling starts with the
 // first visit (a request from a browser), slows down when the visits stop, and ends `lingerMs` after the last one.
 // Between listings, prober.ts notices an outage.
-import type { ClientContext } from '../client/context.js'
+
 import type { Alarm } from '../core/alarms.js'
 import { deferred } from '../core/deferred.js'
 import { singleFlight } from '../core/single-flight.js'
 import { waitAtMost } from '../core/time-limit.js'
+import type { LocksContext } from '../locks/context.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { HealthReader, storeDownSnapshot } from '../tasks/health/health-reader.js'
 import { buildTaskStatus } from '../tasks/health/records.js'
@@ -56,7 +57,7 @@ export class Poller {
   #hasMissedChanges = false
   #wasLastPollEarly = false
   readonly #reader: HealthReader
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #lingerMs: number
   /**
    * The durations of the last three listings. The pause is computed from the shortest, because a single slow listing
@@ -72,7 +73,7 @@ export class Poller {
   /** Resolves when the first poll has ended, or has read enough keys to show. */
   readonly #firstDataReady = deferred()
 
-  constructor(context: ClientContext, lingerMs: number) {
+  constructor(context: LocksContext, lingerMs: number) {
     this.#context = context
     this.#reader = new HealthReader(context)
     this.#lingerMs = lingerMs

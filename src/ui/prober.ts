@@ -1,7 +1,8 @@
 // Probes the store while a browser shows the web UI. The listings of a large store are up to minutes apart, so they
 // would show an outage far too late. All browsers share the same probes, and there are none without visits.
-import type { ClientContext } from '../client/context.js'
+
 import { singleFlight } from '../core/single-flight.js'
+import type { LocksContext } from '../locks/context.js'
 import { describeStoreError, probeStore } from '../tasks/health/store-probe.js'
 
 const PROBE_INTERVAL_MS = 2_000
@@ -20,11 +21,11 @@ export class Prober {
   refusal: string | undefined
   /** When the latest probe ended, by the monotonic clock. */
   endedAtMs = Number.NEGATIVE_INFINITY
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #listener: ProbeListener
   #startedAtMs = Number.NEGATIVE_INFINITY
 
-  constructor(context: ClientContext, listener: ProbeListener) {
+  constructor(context: LocksContext, listener: ProbeListener) {
     this.#context = context
     this.#listener = listener
   }

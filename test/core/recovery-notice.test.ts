@@ -2,8 +2,8 @@
 // When a lease client prints that its store works again, in virtual time.
 import { beforeEach, expect, it, vi } from 'vitest'
 import { type ClientOptions, createLeases, type LeaseStore, type Leases, StoreError } from '../../src/index.js'
-import { type ClientFixture, createClientFixture } from '../client/fixture.js'
 import { collectGarbage } from '../http/garbage.js'
+import { type ClientFixture, createClientFixture } from '../locks/fixture.js'
 import { captureWarnings } from './capture-warnings.js'
 
 const DOWN = { fail: new StoreError('connection refused', { outcome: 'none' }) }

@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { admits, checkAndSortGrants, resolveResource } from '../../src/fence/fence.js'
 import type { Grant } from '../../src/protocol/contract.js'
-import { createClientFixture } from '../client/fixture.js'
+import { createClientFixture } from '../locks/fixture.js'
 
 const grant: Grant = { key: 'k', token: 1, claim: 'a', holder: 'test' }
 const invalidArgument = (option: string) => expect.objectContaining({ name: 'InvalidArgumentError', option })

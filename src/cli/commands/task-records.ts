@@ -2,9 +2,9 @@
 // NAME#last. `leases.partition(NAME)` has one key for each partition: NAME#0, NAME#1 and so on. It also stores the
 // intended owners in NAME#plan, and every process that takes part holds a lease on NAME#members.
 
-import { readTaskStateNumber } from '../../client/task-kinds.js'
 import { KEY_BYTES_MAX, maxKeyBytes } from '../../core/keys.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
+import { readTaskStateNumber } from '../../locks/task-kinds.js'
 import type { HolderRecord } from '../../protocol/contract.js'
 import { TERMS_SUFFIX } from '../../tasks/election/terms-record.js'
 import { possiblePermitKeys, type RecordLookup } from '../../tasks/health/records.js'

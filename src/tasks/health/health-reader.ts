@@ -1,7 +1,8 @@
 // Builds the `HealthSnapshot` in which the web UI and the CLI look for problems. It lists the store's records, and
 // groups them into tasks (schedules, elections and partitions) and contended locks.
-import type { ClientContext } from '../../client/context.js'
+
 import { sleep } from '../../core/sleep.js'
+import type { LocksContext } from '../../locks/context.js'
 import type { LeaseRecord, ListOptions } from '../../protocol/contract.js'
 import { keyFitsStore } from '../cas-register.js'
 import { rethrowUnlessDenied } from '../schedule/control.js'
@@ -44,11 +45,11 @@ export const storeDownSnapshot = (error: unknown, nowMs: number): HealthSnapshot
 })
 
 export class HealthReader {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #scheduleClock: ScheduleClock
   #lastSeenWaiters = new Map<string, { readonly token: number; readonly waiters: number; readonly seenMs: number }>()
 
-  constructor(context: ClientContext) {
+  constructor(context: LocksContext) {
     this.#context = context
     this.#scheduleClock = new ScheduleClock(context)
   }

@@ -1,6 +1,6 @@
 // Supplies the health metrics of a client's own tasks to `holdfast/otel`. A metrics collection must never wait for the
 // store, so it reports the cached readings, and starts a refresh if one is due.
-import { inspectRecordWithRetry } from '../../client/inspect.js'
+
 import { PERMITS_SUFFIX } from '../../core/keys.js'
 import { getOrInsert } from '../../core/maps.js'
 import {
@@ -12,6 +12,7 @@ import {
   runUntraced,
   telemetry,
 } from '../../core/telemetry.js'
+import { inspectRecordWithRetry } from '../../locks/inspect.js'
 import type { LeaseRecord } from '../../protocol/contract.js'
 import { keyFitsStore } from '../cas-register.js'
 import { TERMS_SUFFIX } from '../election/terms-record.js'

@@ -1,19 +1,20 @@
 // Makes the metric `store.up` 0 while the store could not grant a lock. The client's own calls do not show that: its
 // reads succeed on a read-only server, and an idle client makes none. A collection must never wait for the store, so
 // it reports the previous probe, and starts the next.
-import type { ClientContext } from '../../client/context.js'
+
 import { type MetricReading, type MetricSource, runUntraced, type StoreReading } from '../../core/telemetry.js'
+import type { LocksContext } from '../../locks/context.js'
 import { probeStore } from './store-probe.js'
 
 const PROBE_INTERVAL_MS_MIN = 5_000
 
 export class StoreMetricsReader implements MetricSource {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   #isUp = true
   /** Infinity during a probe, so that two cannot overlap. */
   #nextProbeAtMs = Number.NEGATIVE_INFINITY
 
-  constructor(context: ClientContext) {
+  constructor(context: LocksContext) {
     this.#context = context
   }
 

@@ -1,10 +1,11 @@
 // Asks a store whether it could grant a lock now. A listing proves too little, because a full or read-only server still
 // answers it, and takes too long on a large store. The web UI, `holdfast check`, `findProblems` and the metrics all use
 // this probe, which costs the same for any number of keys and changes nothing.
-import type { ClientContext } from '../../client/context.js'
+
 import { describeCauses } from '../../core/causes.js'
 import { hidePasswords } from '../../core/passwords.js'
 import { type CallOptions, StoreCaller } from '../../core/store-call.js'
+import type { LocksContext } from '../../locks/context.js'
 import { keyFitsStore } from '../cas-register.js'
 import { rethrowUnlessDenied } from '../schedule/control.js'
 import { stripUnsentReadPrefix } from './format.js'
@@ -25,7 +26,7 @@ export const describeStoreError = (error: unknown): string =>
  * limited to the keys that begin with `keyPrefix`.
  */
 export async function probeStore(
-  context: ClientContext,
+  context: LocksContext,
   { keyPrefix = '', keepAlive = true }: { readonly keyPrefix?: string | undefined; readonly keepAlive?: boolean } = {},
 ): Promise<string | undefined> {
   const { alarms, timeline, store, prefix } = context

@@ -1,10 +1,10 @@
 // `leases.partition` divides work into `count` partitions, each of which one process owns at a time. A `PartitionGroup`
 // holds the validated options of one such call, and the objects that this folder's classes share.
 
-import { type LeaseOptions, TASK_OPTION_NAMES } from '../../client/options.js'
 import { checkBoolean, checkDuration, checkFunction, checkInteger, checkWorkIsLast } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
+import { type LeaseOptions, TASK_OPTION_NAMES } from '../../locks/options.js'
 import { CasRegister } from '../cas-register.js'
 import type { LeaderWork } from '../election/elect.js'
 import { TermLog } from '../election/term-log.js'

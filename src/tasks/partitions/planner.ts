@@ -1,8 +1,9 @@
 // The stored plan assigns partitions to the live processes, called members. A planner updates the plan when members
 // join or leave. Every process runs a planner, so no leader has to be elected. Given the same members, all planners
 // compute the same plan. They write it with compare-and-set, so only one write succeeds.
-import type { Holder } from '../../client/inspect.js'
+
 import { InvalidArgumentError } from '../../core/errors.js'
+import type { Holder } from '../../locks/inspect.js'
 import type { PartitionGroup } from './group.js'
 import { computeNextPlan, decodePlan, encodePlan, isSamePlan, type PartitionPlan } from './plan.js'
 

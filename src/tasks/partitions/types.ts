@@ -1,8 +1,9 @@
 // The public types of `leases.partition`, and its error.
-import type { Holder } from '../../client/inspect.js'
-import type { Lease } from '../../client/lease.js'
-import type { LeaseOptions } from '../../client/options.js'
+
 import { HoldfastError, registerError } from '../../core/errors.js'
+import type { Holder } from '../../locks/inspect.js'
+import type { Lease } from '../../locks/lease.js'
+import type { LeaseOptions } from '../../locks/options.js'
 
 /** Options of `partition`. The lease options apply to the lease of each partition. */
 export interface PartitionOptions extends LeaseOptions {

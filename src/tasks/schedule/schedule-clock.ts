@@ -2,9 +2,9 @@
 // would start runs early, or conclude that a correctly recorded run lies in the future. So if the machine's clock
 // differs greatly from the store's clock, the schedules use the store's clock.
 
-import type { ClientContext } from '../../client/context.js'
 import { type CallTimeouts, HedgedCall, sendWithOneRetry } from '../../core/hedged-call.js'
 import { waitAtMost } from '../../core/time-limit.js'
+import type { LocksContext } from '../../locks/context.js'
 
 /**
  * Up to this difference between the two clocks, schedules use the machine's clock. A run then starts at the time that
@@ -17,7 +17,7 @@ const READING_REUSE_MS = 10_000
 const CORRECTION_WAIT_MS = 1_000
 
 export class ScheduleClock {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   /** The store's clock showed `storeMs` when the monotonic `timeline.now()` was `atMs`, give or take `errorMs`. */
   #lastReading: { readonly storeMs: number; readonly atMs: number; readonly errorMs: number } | undefined
   #pendingRead: Promise<void> | undefined
@@ -26,7 +26,7 @@ export class ScheduleClock {
   /** `timeline.skippedMs` at that response. It grows when this machine's clock jumps ahead, which voids the reading. */
   #skippedMsAtResponse: number | undefined
 
-  constructor(context: ClientContext) {
+  constructor(context: LocksContext) {
     this.#context = context
   }
 

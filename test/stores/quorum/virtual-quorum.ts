@@ -14,7 +14,7 @@ import type {
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { type QuorumStoreOptions, quorumStore } from '../../../src/stores/quorum/index.js'
 import { type FaultyStore, faultyStore, seededRandom, VirtualClock } from '../../../src/testing/index.js'
-import { withoutTimeouts } from '../../client/fixture.js'
+import { withoutTimeouts } from '../../locks/fixture.js'
 
 /** Builds a quorum from its nodes: `quorumStore`, or a naive quorum that is expected to fail the test. */
 export type QuorumFactory = (stores: readonly LeaseStore[], options: QuorumStoreOptions) => LeaseStore

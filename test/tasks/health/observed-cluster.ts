@@ -1,8 +1,9 @@
 // A simulated cluster with an extra client, `observer`, that acts as an operator. Each of its health checks uses a new
 // reader, like a web UI that has just been opened.
-import type { ClientContext } from '../../../src/client/context.js'
+
 import { sleep } from '../../../src/core/sleep.js'
 import type { Leases } from '../../../src/index.js'
+import type { LocksContext } from '../../../src/locks/context.js'
 import { HealthReader } from '../../../src/tasks/health/health-reader.js'
 import { detectProblems } from '../../../src/tasks/health/problems.js'
 import type { TaskStatus } from '../../../src/tasks/health/status.js'
@@ -13,7 +14,7 @@ export const MINUTE = 60_000
 export const HOUR = 3_600_000
 export const DAY = 86_400_000
 
-export const getClientContext = ({ leases }: Pick<Node, 'leases'>): ClientContext => Object(leases).internals.context
+export const getClientContext = ({ leases }: Pick<Node, 'leases'>): LocksContext => Object(leases).internals.context
 
 /** Sleeps on the clock of a simulated process. */
 export const sleepOn = ({ process }: Node, ms: number): Promise<void> => sleep(process.clock, ms)

@@ -5,7 +5,7 @@ import { explainTimeout } from '../../../../src/core/store-call.js'
 import type { LeaseStore } from '../../../../src/index.js'
 import { toStoreError } from '../../../../src/stores/redis/driver/failure.js'
 import { lastErrorAdvice } from '../../../../src/stores/redis/driver/reconnect-advice.js'
-import { createClientFixture } from '../../../client/fixture.js'
+import { createClientFixture } from '../../../locks/fixture.js'
 
 const wrongPasswordAdvice = lastErrorAdvice('WRONGPASS')
 

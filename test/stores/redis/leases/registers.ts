@@ -1,8 +1,8 @@
 // Two Redis lists, on a server without faults, to which holders append their tokens. The fenced register must always be
 // in token order. The plain register has no fence, so it is in token order only if there was one holder at a time.
 import type { Redis } from 'ioredis'
-import type { Lease } from '../../../../src/client/lease.js'
 import { StaleTokenError } from '../../../../src/core/errors.js'
+import type { Lease } from '../../../../src/locks/lease.js'
 import { type RedisFence, redisFence } from '../../../../src/stores/redis/index.js'
 import { findStaleWrites, type RegisterWrite } from '../../../faults/checkers.js'
 

@@ -1,8 +1,8 @@
 // Mutations of the guards behind G5, the local deadline: a holder stops before its lease expires in the store.
 import type { Mutation } from '../mutations.js'
 
-const LEASE_HANDLE_FILE = 'client/lease-handle.js'
-const ACQUIRE_LOOP_FILE = 'client/acquire-loop.js'
+const LEASE_HANDLE_FILE = 'locks/lease-handle.js'
+const ACQUIRE_LOOP_FILE = 'locks/acquire-loop.js'
 
 export const deadlineMutations: readonly Mutation[] = [
   {

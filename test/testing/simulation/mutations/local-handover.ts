@@ -15,7 +15,7 @@ export const localHandoverMutations: readonly Mutation[] = [
   {
     name: 'previous-claim-not-withdrawn-at-release',
     guard: 'releasing a lease whose handover is unconfirmed withdraws both claims',
-    file: 'client/local-handover.js',
+    file: 'locks/local-handover.js',
     find: 'this.withdraw();',
     replace: 'this.#unconfirmedHandover = undefined; this.withdraw();',
     scenario: 'succession',

@@ -1,9 +1,9 @@
 // Mutations of the guards behind G6: a lease that no caller holds does not stay in the store as an orphan.
 import type { Mutation } from '../mutations.js'
 
-const LEASE_HANDLE_FILE = 'client/lease-handle.js'
-const ACQUIRE_LOOP_FILE = 'client/acquire-loop.js'
-const LOCAL_QUEUE_FILE = 'client/local-queue.js'
+const LEASE_HANDLE_FILE = 'locks/lease-handle.js'
+const ACQUIRE_LOOP_FILE = 'locks/acquire-loop.js'
+const LOCAL_QUEUE_FILE = 'locks/local-queue.js'
 const PROTOCOL_FILE = 'protocol/protocol.js'
 
 export const orphanMutations: readonly Mutation[] = [
@@ -90,7 +90,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'withdrawal-not-repeated',
     guard: 'a withdrawal is retried until the store confirms it',
-    file: 'client/withdrawals.js',
+    file: 'locks/withdrawals.js',
     find: 'if (nowMs >= giveUpAtMs || this.#context.closed)',
     replace: 'return; if (false)',
     scenario: 'aborts',
@@ -161,7 +161,7 @@ export const orphanMutations: readonly Mutation[] = [
   {
     name: 'partial-list-not-released',
     guard: 'a list of keys that is only partly acquired is released',
-    file: 'client/lease-set.js',
+    file: 'locks/lease-set.js',
     find: 'lease.releaseUnused()',
     replace: 'lease',
     scenario: 'several-keys',

@@ -1,7 +1,7 @@
 // Mutations of the guards behind G8, that a waiter gets a free key: polling, the store's queue and the local queue.
 import type { Mutation } from '../mutations.js'
 
-const LOCAL_QUEUE_FILE = 'client/local-queue.js'
+const LOCAL_QUEUE_FILE = 'locks/local-queue.js'
 const PROTOCOL_FILE = 'protocol/protocol.js'
 
 export const waitingMutations: readonly Mutation[] = [
@@ -29,7 +29,7 @@ export const waitingMutations: readonly Mutation[] = [
   {
     name: 'never-polls',
     guard: 'a waiter polls even without a wake-up',
-    file: 'client/sleeper.js',
+    file: 'locks/sleeper.js',
     find: 'timeline.now() + ms',
     replace: 'timeline.now() + 1e9',
     scenario: 'lossy',
@@ -69,7 +69,7 @@ export const waitingMutations: readonly Mutation[] = [
   {
     name: 'keys-not-sorted',
     guard: 'the keys of a list are acquired in sorted order',
-    file: 'client/lease-set.js',
+    file: 'locks/lease-set.js',
     find: '.sort(compareUtf8)',
     replace: '',
     scenario: 'several-keys',
@@ -79,7 +79,7 @@ export const waitingMutations: readonly Mutation[] = [
   {
     name: 'reader-overtakes-local-writer',
     guard: 'a caller with a higher limit does not overtake the local queue',
-    file: 'client/local-queue.js',
+    file: 'locks/local-queue.js',
     find: '!this.#waitList?.size && ',
     replace: '',
     scenario: 'limit',

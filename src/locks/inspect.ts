@@ -6,7 +6,7 @@ import { type CallTimeouts, HedgedCall, sendWithOneRetry } from '../core/hedged-
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import type { CallOptions, Json, LeaseRecord } from '../protocol/contract.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 
 // Public types
 
@@ -116,14 +116,14 @@ export interface RevokeOptions {
 
 // Store calls
 
-export async function inspect(context: ClientContext, key: string, timeouts: CallTimeouts): Promise<LeaseInfo> {
+export async function inspect(context: LocksContext, key: string, timeouts: CallTimeouts): Promise<LeaseInfo> {
   return toLeaseInfo(context, key, await inspectRecord(context, context.prefix + key, timeouts))
 }
 
 const acceptLateResponse = ({ lateMs }: CallTimeouts) => ({ lateMs, awaitsLate: true })
 
 export function inspectRecord(
-  context: ClientContext,
+  context: LocksContext,
   prefixedKey: string,
   timeouts: CallTimeouts,
 ): Promise<LeaseRecord | null> {
@@ -134,7 +134,7 @@ export function inspectRecord(
 
 /** Like `inspectRecord`, for background tasks. After a timeout, it asks once more and uses the first response. */
 export async function inspectRecordWithRetry(
-  context: ClientContext,
+  context: LocksContext,
   prefixedKey: string,
   timeouts: CallTimeouts,
 ): Promise<LeaseRecord | null> {
@@ -149,7 +149,7 @@ const LIST_TIMEOUT_MS_MIN = 60_000
 
 /** Yields the records of the keys that are held or waited for, with the client's prefix removed from each key. */
 export async function* listRecords(
-  context: ClientContext,
+  context: LocksContext,
   options: ListLeasesOptions,
   timeoutMs: number,
 ): AsyncIterable<LeaseRecord> {
@@ -164,11 +164,7 @@ export async function* listRecords(
   }
 }
 
-function withTimeoutPerItem<T>(
-  { caller }: ClientContext,
-  items: AsyncIterable<T>,
-  timeoutMs: number,
-): AsyncIterable<T> {
+function withTimeoutPerItem<T>({ caller }: LocksContext, items: AsyncIterable<T>, timeoutMs: number): AsyncIterable<T> {
   const iterator = items[Symbol.asyncIterator]()
   return {
     [Symbol.asyncIterator]: () => ({
@@ -179,7 +175,7 @@ function withTimeoutPerItem<T>(
 }
 
 export async function revoke(
-  context: ClientContext,
+  context: LocksContext,
   key: string,
   options: RevokeOptions,
   timeouts: CallTimeouts,
@@ -197,7 +193,7 @@ export async function revoke(
 
 // Converting records
 
-export function toLeaseInfo({ store }: ClientContext, key: string, record: LeaseRecord | null): LeaseInfo {
+export function toLeaseInfo({ store }: LocksContext, key: string, record: LeaseRecord | null): LeaseInfo {
   // Only a `fair` store keeps a queue of waiters.
   const waiting = store.capabilities.fair ? (record?.waiters ?? []) : undefined
   return { key, holders: toPublicHolders(record), waiting, stopping: record?.revoked === true }

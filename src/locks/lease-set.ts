@@ -4,7 +4,7 @@
 import { ClosedError, type LeaseLostError } from '../core/errors.js'
 import { compareUtf8 } from '../core/keys.js'
 import type { Grant } from '../protocol/contract.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { LeaseSet } from './lease.js'
 import type { LeaseHandle } from './lease-handle.js'
 import type { LocalQueues } from './local-queue.js'
@@ -13,7 +13,7 @@ import { isKeyHeldResult, type KeyHeldResult } from './waiter.js'
 
 /** Acquires all keys within one `waitMs`. If a key stays held or an error occurs, releases those already acquired. */
 export async function acquireAll(
-  { timeline, closing }: ClientContext,
+  { timeline, closing }: LocksContext,
   queues: LocalQueues,
   keys: readonly string[],
   settings: LeaseSettings,

@@ -2,8 +2,8 @@
 // Events go to `onEvent` and to diagnostics channels. A failing listener does not affect leases (G9).
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, it } from 'vitest'
-import { ClientContext } from '../../src/client/context.js'
 import type { LeaseEvent, LeaseStore } from '../../src/index.js'
+import { LocksContext } from '../../src/locks/context.js'
 import { captureWarningsWithCode } from '../core/expected-warnings.js'
 import { createClientFixture, track } from './fixture.js'
 
@@ -121,7 +121,7 @@ describe('events', () => {
 
   it("an error in one of the client's timers is reported as a callback-failed event", async () => {
     const { clock, memory, events } = createClientFixture()
-    const { alarms } = new ClientContext({ store: memory, clock, onEvent: (event) => events.push(event) })
+    const { alarms } = new LocksContext({ store: memory, clock, onEvent: (event) => events.push(event) })
     const cause = new Error('mine')
 
     alarms.setTimer(10, () => {

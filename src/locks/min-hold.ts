@@ -8,7 +8,7 @@ import { isPermanent, StoreError } from '../core/errors.js'
 import { HedgedCall, lateMsIfSlow } from '../core/hedged-call.js'
 import { sleep } from '../core/sleep.js'
 import type { CallOptions, Grant, RenewOutcome } from '../protocol/contract.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { HeldLease } from './held-leases.js'
 import type { Released } from './lease.js'
 import { type RenewableLease, unconfirmedRenewalError } from './renewals.js'
@@ -32,7 +32,7 @@ interface ReleasedLease extends HeldLease, RenewableLease {
  * Sends the last renewal, and retries it until the lease expires. The holder's `release()` resolves after one call
  * timeout at the latest, while the retries continue in the background.
  */
-export async function keepLockedUntil(context: ClientContext, lease: ReleasedLease, untilMs: number): Promise<void> {
+export async function keepLockedUntil(context: LocksContext, lease: ReleasedLease, untilMs: number): Promise<void> {
   const { alarms, caller, events, random, releases, renewals, store, timeline } = context
   const { key, token, grant, settings } = lease
 
@@ -94,7 +94,7 @@ export async function keepLockedUntil(context: ClientContext, lease: ReleasedLea
  * This is a separate function because a closure in `keepLockedUntil` would keep the whole lease in memory until then.
  */
 function scheduleWithdrawal(
-  context: ClientContext,
+  context: LocksContext,
   atMs: number,
   { key, claim }: Grant,
   settings: WithdrawalTimes,

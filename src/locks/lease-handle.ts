@@ -12,7 +12,7 @@ import { lateMsIfSlow } from '../core/hedged-call.js'
 import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import type { CallOptions, Grant, RenewRequest } from '../protocol/contract.js'
 import type { Acquisition, Claim } from './claim.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { Lease, Released } from './lease.js'
 import { keepLockedUntil } from './min-hold.js'
 import type { LeaseSettings } from './options.js'
@@ -51,7 +51,7 @@ export class LeaseHandle implements Lease {
   expiresMs: number
   heldIndex = -1
 
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #queue: LeaseQueue | undefined
   /** Fires at the next renewal, the deadline or the end of `maxHoldMs`, whichever comes first. */
   readonly #alarm: Alarm = { atMs: 0, fire: () => this.#onAlarm(), keepAlive: true, heapIndex: -1 }
@@ -80,7 +80,7 @@ export class LeaseHandle implements Lease {
 
   /** An adopted lease has no `queue`. */
   constructor(
-    context: ClientContext,
+    context: LocksContext,
     queue: LeaseQueue | undefined,
     key: string,
     settings: LeaseSettings,

@@ -5,7 +5,7 @@ import type { Alarm } from '../core/alarms.js'
 import { StoreError } from '../core/errors.js'
 import type { FifoNode } from '../core/fifo.js'
 import type { Refused } from '../protocol/contract.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
 import type { LeaseSettings } from './options.js'
 import { callRetryPolicy, type RetryPolicy } from './retry.js'
@@ -46,7 +46,7 @@ export class Waiter {
   /** Set while the waiter is in the wait list. */
   queueNode: FifoNode<Waiter> | undefined
 
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #key: string
   #attemptCount = 0
   #nextAttemptAtMs = Number.NEGATIVE_INFINITY
@@ -54,7 +54,7 @@ export class Waiter {
   #alarm: Alarm | undefined
   #removeAbortListener: (() => void) | undefined
 
-  constructor(context: ClientContext, key: string, settings: LeaseSettings, callbacks: WaiterCallbacks) {
+  constructor(context: LocksContext, key: string, settings: LeaseSettings, callbacks: WaiterCallbacks) {
     this.#context = context
     this.#key = key
     this.settings = settings

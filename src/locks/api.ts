@@ -14,7 +14,7 @@ export type TryHeld<T> =
   | { readonly held: false; readonly by: string; readonly remainingMs: number }
 
 /** The lock methods of `Leases`. The tasks, such as schedules, are built on them. */
-export interface LockClient {
+export interface LockMethods {
   /**
    * Makes one attempt to take all keys. If one of them is held, it releases the others and returns null.
    *

@@ -2,7 +2,7 @@
 // The store's refusal names one holder and little else, so this file inspects the key's record for details.
 import { LeaseHeldError } from '../core/errors.js'
 import type { LeaseRecord } from '../protocol/contract.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { LeaseSettings } from './options.js'
 import { readTaskStateNumber } from './task-kinds.js'
 import type { KeyHeldResult } from './waiter.js'
@@ -23,11 +23,11 @@ interface HolderDetails {
 }
 
 export class HeldErrorFactory {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   /** By key, so that callers that give up together share one inspection. */
   readonly #inspectionsInFlight = new Map<string, Promise<LeaseRecord | null>>()
 
-  constructor(context: ClientContext) {
+  constructor(context: LocksContext) {
     this.#context = context
   }
 

@@ -10,7 +10,7 @@
 import { ClosedError, StoreError, TooManyWaitersError } from '../core/errors.js'
 import { telemetry } from '../core/telemetry.js'
 import { AcquireLoop } from './acquire-loop.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import { LeaseHandle, type LeaseQueue } from './lease-handle.js'
 import { LocalHandover } from './local-handover.js'
 import { withWaitTelemetry } from './observed-wait.js'
@@ -23,11 +23,11 @@ const YIELD_MS = 50
 const NEW_QUEUES_PER_SWEEP_MIN = 256
 
 export class LocalQueues {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   #queuesByKey = new Map<string, LocalQueue>()
   #sweepAtSize = NEW_QUEUES_PER_SWEEP_MIN
 
-  constructor(context: ClientContext) {
+  constructor(context: LocksContext) {
     this.#context = context
   }
 
@@ -75,7 +75,7 @@ export class LocalQueues {
 }
 
 class LocalQueue implements LeaseQueue, WaitListOwner {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #key: string
   readonly #localHandover: LocalHandover
   /** Several only for a semaphore (`limit` above 1). A released lease stays here until the store has responded. */
@@ -89,7 +89,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   /** When a lease of this client on the key last ended. Set by the lease, unless its renewals were failing. */
   heldUntilMs: number | undefined
 
-  constructor(context: ClientContext, key: string) {
+  constructor(context: LocksContext, key: string) {
     this.#context = context
     this.#key = key
     this.#localHandover = new LocalHandover(context, this)

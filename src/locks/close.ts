@@ -3,7 +3,7 @@
 
 import { DrainTimeoutError } from '../core/errors.js'
 import { waitAtMost } from '../core/time-limit.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { LocalQueues } from './local-queue.js'
 
 export const DEFAULT_DRAIN_MS = 10_000
@@ -30,7 +30,7 @@ export interface FinishingRuns {
 }
 
 export async function closeClient(
-  context: ClientContext,
+  context: LocksContext,
   queues: LocalQueues,
   drainMs: number,
   shouldCloseStore: boolean,
@@ -72,7 +72,7 @@ export async function closeClient(
 
 /** Ignores a failure of the step, so that the shutdown continues. */
 async function awaitStep(
-  { alarms, timeline }: ClientContext,
+  { alarms, timeline }: LocksContext,
   deadlineMs: number,
   step: () => Promise<unknown>,
 ): Promise<void> {

@@ -2,7 +2,6 @@
 // so a lost wake-up only delays it (guarantee G8 in docs/guarantees.md).
 import { runInNewContext } from 'node:vm'
 import { describe, expect, it } from 'vitest'
-import { defaultRetry } from '../../src/client/retry.js'
 import {
   exponential,
   fixed,
@@ -12,6 +11,7 @@ import {
   type Situation,
   StoreError,
 } from '../../src/index.js'
+import { defaultRetry } from '../../src/locks/retry.js'
 import { createClientFixture, track } from './fixture.js'
 
 const POLL_MS = 1_000

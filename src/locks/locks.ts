@@ -9,10 +9,10 @@ import { checkOptions } from '../core/options.js'
 import { inLeaseSpan, telemetry } from '../core/telemetry.js'
 import type { Grant } from '../protocol/contract.js'
 import { adopt } from './adopt.js'
-import type { LockClient, TryHeld, Work } from './api.js'
+import type { LockMethods, TryHeld, Work } from './api.js'
 import { closeClient, DEFAULT_DRAIN_MS, type FinishingRuns } from './close.js'
 import { Coalescer, type WaitForLease } from './coalesce.js'
-import { ClientContext } from './context.js'
+import { LocksContext } from './context.js'
 import { HeldErrorFactory } from './held-error.js'
 import { type Holder, type RevokeOptions, revoke } from './inspect.js'
 import type { Lease, LeaseSet } from './lease.js'
@@ -30,7 +30,7 @@ import {
 } from './options.js'
 import { isKeyHeldResult, type KeyHeldResult } from './waiter.js'
 
-export type { LockClient, TryHeld, Work } from './api.js'
+export type { LockMethods, TryHeld, Work } from './api.js'
 
 type KeyOrKeys = string | readonly string[]
 
@@ -39,15 +39,15 @@ const KEYS_MAX = 1_000
 
 /** The parts of a client that elections, schedules and partitions build on. */
 export interface ClientInternals {
-  readonly context: ClientContext
+  readonly context: LocksContext
   readonly drainMs: number
   checkKey(key: string): void
   settings(options: AcquireOptions | undefined): LeaseSettings
 }
 
 /** `createLeases` extends this with tasks, such as schedules, and with `inspect` and `list`, which also show those. */
-export class Client implements Omit<LockClient, 'inspect' | 'list'> {
-  readonly #context: ClientContext
+export class Locks implements Omit<LockMethods, 'inspect' | 'list'> {
+  readonly #context: LocksContext
   readonly #queues: LocalQueues
   readonly #coalescer: Coalescer
   readonly #heldErrorFactory: HeldErrorFactory
@@ -61,7 +61,7 @@ export class Client implements Omit<LockClient, 'inspect' | 'list'> {
   constructor(options: ClientOptions) {
     checkOptions(options, CLIENT_OPTION_NAMES)
     const { store, drainMs = DEFAULT_DRAIN_MS, closeStore = true } = options
-    this.#context = new ClientContext(options)
+    this.#context = new LocksContext(options)
     this.#clientOptions = { ...options }
     this.#defaultSettings = resolveLeaseSettings(options, undefined, store)
     this.#defaultTrySettings = { ...this.#defaultSettings, waitMs: 0 }

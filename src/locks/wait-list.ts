@@ -6,7 +6,7 @@
 // the attempt of the caller in front was unsuccessful.
 
 import { Fifo } from '../core/fifo.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import { noRetry } from './retry.js'
 import type { Refusal, Waiter } from './waiter.js'
 
@@ -20,7 +20,7 @@ export interface WaitListOwner {
 }
 
 export class WaitList {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #owner: WaitListOwner
   readonly #waiters = new Fifo<Waiter>()
   /**
@@ -31,7 +31,7 @@ export class WaitList {
   /** Callers of `coalesce` share one run of their work, so they do not count towards `maxLocalWaiters`. */
   #coalescedCount = 0
 
-  constructor(context: ClientContext, owner: WaitListOwner) {
+  constructor(context: LocksContext, owner: WaitListOwner) {
     this.#context = context
     this.#owner = owner
   }

@@ -11,7 +11,7 @@ import { HedgedCall, type TimedAnswer } from '../core/hedged-call.js'
 import { mayHaveBeenApplied } from '../core/store-call.js'
 import type { AcquireRequest, CallOptions, Granted, Refused } from '../protocol/contract.js'
 import { type Acquisition, Claim } from './claim.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
 import { defaultRetry, nextPollDelayMs, noRetry, QUEUE_POLL_MS, QUEUE_REQUEST, retryWhileWatching } from './retry.js'
 import { Sleeper } from './sleeper.js'
@@ -32,7 +32,7 @@ const isClaimEnded = (result: AttemptResult): result is Refused & { because: 'en
 export class AcquireLoop {
   readonly waiter: Waiter
   lastRefusal: Refusal | undefined
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #key: string
   readonly #prefixedKey: string
   readonly #joinsStoreQueue: boolean
@@ -49,7 +49,7 @@ export class AcquireLoop {
   /** The error of the first request that failed but may have been applied. */
   #firstAmbiguousError: unknown
 
-  constructor(context: ClientContext, key: string, waiter: Waiter, replacedLease?: LeaseHandle) {
+  constructor(context: LocksContext, key: string, waiter: Waiter, replacedLease?: LeaseHandle) {
     this.#context = context
     this.waiter = waiter
     this.#key = key

@@ -25,7 +25,7 @@ import { Withdrawals } from './withdrawals.js'
 
 const STORE_METHODS = ['acquire', 'renew', 'release', 'withdraw', 'close']
 
-export class ClientContext {
+export class LocksContext {
   readonly store: LeaseStore
   readonly prefix: string
   /** This process's display name. */

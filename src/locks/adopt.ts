@@ -7,11 +7,11 @@ import { ClosedError, InvalidArgumentError, LeaseLostError, StoreError } from '.
 import { checkHolder, checkKey } from '../core/keys.js'
 import type { CallOptions, Grant } from '../protocol/contract.js'
 import { type Acquisition, Claim } from './claim.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import { LeaseHandle } from './lease-handle.js'
 import { checkLimit, type LeaseSettings } from './options.js'
 
-export async function adopt(context: ClientContext, grant: Grant, settings: LeaseSettings): Promise<LeaseHandle> {
+export async function adopt(context: LocksContext, grant: Grant, settings: LeaseSettings): Promise<LeaseHandle> {
   const { timeline, store, caller, releases, prefix } = context
   checkGrant(grant, prefix)
   // `limit` is the number of concurrent holders that the key allows.

@@ -1,8 +1,8 @@
 // The fixture of the client's tests: virtual time, a memory store behind a faulty network, and clients that share it.
 
-import type { ClientOptions } from '../../src/client/options.js'
 import { sleep } from '../../src/core/sleep.js'
 import { createLeases, type Lease, type LeaseEvent, type LeaseStore } from '../../src/index.js'
+import type { ClientOptions } from '../../src/locks/options.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { type FaultyStore, faultyStore, seededRandom, VirtualClock } from '../../src/testing/index.js'
 

@@ -2,14 +2,14 @@
 // which ends the sleep early. If the wake-up is lost, a timer still ends the sleep, so the caller is only delayed.
 
 import { runUntraced } from '../core/telemetry.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 
 const WATCH_RETRY_DELAY_MS = 1_000
 /** All watches are aborted with this one error. `abort()` without a reason would build a new stack trace each time. */
 const WAIT_ENDED = new Error('the wait is over')
 
 export class Sleeper {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #key: string
   #watchController: AbortController | undefined
   #watchFailedAtMs = Number.NEGATIVE_INFINITY
@@ -17,7 +17,7 @@ export class Sleeper {
   /** A wake-up arrived between two sleeps, so the next sleep is skipped. */
   #hasPendingWakeUp = false
 
-  constructor(context: ClientContext, key: string) {
+  constructor(context: LocksContext, key: string) {
     this.#context = context
     this.#key = key
   }

@@ -11,7 +11,7 @@
 import { sleep } from '../core/sleep.js'
 import type { HandoverRequest, RenewRequest } from '../protocol/contract.js'
 import { Claim } from './claim.js'
-import type { ClientContext } from './context.js'
+import type { LocksContext } from './context.js'
 import type { Released } from './lease.js'
 import { LeaseHandle, type LeaseQueue } from './lease-handle.js'
 import type { LeaseSettings } from './options.js'
@@ -22,11 +22,11 @@ const SHORT_HOLD_MS = 250
 const DETACH_RETRY_DELAY_MS = 100
 
 export class LocalHandover {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #queue: LeaseQueue
   #handoversLeft = 0
 
-  constructor(context: ClientContext, queue: LeaseQueue) {
+  constructor(context: LocksContext, queue: LeaseQueue) {
     this.#context = context
     this.#queue = queue
   }
@@ -75,7 +75,7 @@ function canHandOverLocally(previous: LeaseHandle, next: LeaseSettings, nowMs: n
  * renewal asks the store to switch to the new claim. Once the store confirms, this behaves like any other lease.
  */
 class HandedOverLease extends LeaseHandle {
-  readonly #context: ClientContext
+  readonly #context: LocksContext
   readonly #queue: LeaseQueue
   #unconfirmedHandover: HandoverRequest | undefined
   /** The previous lease, whose `release()` stays pending until this lease's first renewal succeeds or fails. */
@@ -83,13 +83,7 @@ class HandedOverLease extends LeaseHandle {
   /** The latest renewal's result, in the form that `release()` returns. The renewal also ends the previous claim. */
   #releaseResult: Released = { is: 'unknown', cause: undefined }
 
-  constructor(
-    context: ClientContext,
-    queue: LeaseQueue,
-    previous: LeaseHandle,
-    settings: LeaseSettings,
-    nowMs: number,
-  ) {
+  constructor(context: LocksContext, queue: LeaseQueue, previous: LeaseHandle, settings: LeaseSettings, nowMs: number) {
     super(context, queue, previous.key, settings, {
       is: 'granted',
       claim: new Claim(context.newClaim() + context.taskKinds.markOf(previous.key)),
