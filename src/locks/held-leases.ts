@@ -1,5 +1,5 @@
-// The leases that the client's `close()` has to wait for: those that are held, and those whose release is in flight. When
-// the store reconnects, the server may have lost them, so they are renewed early.
+// The leases that the client's `close()` has to wait for: those that are held, and those whose release is in flight.
+// When the store reconnects, the server may have lost them, so they are renewed early.
 //
 // The leases are kept in an array, and each lease stores its own index. This is faster than a Set. When entries are
 // often added and deleted, V8 keeps replacing a Set's hash table. The discarded tables keep released leases in memory

@@ -2,7 +2,7 @@
 // lease's id (its claim), because knowing that id is enough to end the lease.
 
 import { checkBoolean } from '../core/checks.js'
-import { type CallTimeouts, HedgedCall, sendWithOneRetry } from '../core/hedged-call.js'
+import { HedgedCall, sendWithOneRetry, type TimeoutSettings } from '../core/hedged-call.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import type { CallOptions, Json, LeaseRecord } from '../protocol/contract.js'
@@ -116,16 +116,16 @@ export interface RevokeOptions {
 
 // Store calls
 
-export async function inspect(context: LocksContext, key: string, timeouts: CallTimeouts): Promise<LeaseInfo> {
+export async function inspect(context: LocksContext, key: string, timeouts: TimeoutSettings): Promise<LeaseInfo> {
   return toLeaseInfo(context, key, await inspectRecord(context, context.prefix + key, timeouts))
 }
 
-const acceptLateResponse = ({ lateMs }: CallTimeouts) => ({ lateMs, awaitsLate: true })
+const acceptLateResponse = ({ lateMs }: TimeoutSettings) => ({ lateMs, awaitsLate: true })
 
 export function inspectRecord(
   context: LocksContext,
   prefixedKey: string,
-  timeouts: CallTimeouts,
+  timeouts: TimeoutSettings,
 ): Promise<LeaseRecord | null> {
   const { caller, store, reads } = context
   const options = { limit: reads, ...acceptLateResponse(timeouts) }
@@ -136,7 +136,7 @@ export function inspectRecord(
 export async function inspectRecordWithRetry(
   context: LocksContext,
   prefixedKey: string,
-  timeouts: CallTimeouts,
+  timeouts: TimeoutSettings,
 ): Promise<LeaseRecord | null> {
   const hedgedCall = new HedgedCall<LeaseRecord | null>(context, 'an inspection', timeouts)
   return (
@@ -178,7 +178,7 @@ export async function revoke(
   context: LocksContext,
   key: string,
   options: RevokeOptions,
-  timeouts: CallTimeouts,
+  timeouts: TimeoutSettings,
   claim?: string,
 ): Promise<Holder[]> {
   const { caller, store, prefix } = context

@@ -148,7 +148,7 @@ export function release(state: KeyState, claim: string, nowMs: number): KeyTrans
 
 export function withdraw(state: KeyState, claim: string, nowMs: number, rules: StoreRules): KeyTransition<undefined> {
   const revoked = false
-  return freed(forget(state, claim, nowMs, rules, revoked), undefined, nowMs)
+  return freed(tombstone(state, claim, nowMs, rules, revoked), undefined, nowMs)
 }
 
 /** Revokes all current holders, unless the key has left `onlyClaim`. The answer says whether there were any. */
@@ -166,7 +166,9 @@ export function revoke(
 
   let nextState = state
   for (const { claim } of holders)
-    nextState = force ? forget(nextState, claim, nowMs, rules, true) : updateLease(nextState, claim, { revoked: true })
+    nextState = force
+      ? tombstone(nextState, claim, nowMs, rules, true)
+      : updateLease(nextState, claim, { revoked: true })
   return force ? freed(nextState, true, nowMs) : { state: nextState, answer: true }
 }
 
@@ -242,7 +244,7 @@ function endClaim(state: KeyState, claim: string, nowMs: number): KeyState {
  * Ends a claim, and leaves a tombstone in `ended` for at least `endedRetentionMs`. An acquire of this claim may still
  * be on its way to the store. The tombstone makes the store refuse it, since that lease would be orphaned.
  */
-function forget(state: KeyState, claim: string, nowMs: number, rules: StoreRules, revoked: boolean): KeyState {
+function tombstone(state: KeyState, claim: string, nowMs: number, rules: StoreRules, revoked: boolean): KeyState {
   const untilMs = nowMs + Math.max(rules.endedRetentionMs, 2 * state.ttlMs)
   const otherTombstones = dropExpiredTombstones(state.ended, nowMs).filter((entry) => entry.claim !== claim)
   return { ...endClaim(state, claim, nowMs), ended: [...otherTombstones, { claim, untilMs, revoked }] }

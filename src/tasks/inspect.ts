@@ -2,7 +2,7 @@
 // `leases.inspect` and `leases.list`, those would look like locks. So this file hides them, and presents the state of
 // a schedule under the schedule's own name instead.
 
-import type { CallTimeouts } from '../core/hedged-call.js'
+import type { TimeoutSettings } from '../core/hedged-call.js'
 import { compareUtf8 } from '../core/keys.js'
 import type { LocksContext } from '../locks/context.js'
 import { inspectRecord, type LeaseInfo, toLeaseInfo } from '../locks/inspect.js'
@@ -53,7 +53,7 @@ export function buildScheduleInfo(name: string, getRecord: RecordLookup): Schedu
 export async function inspectWithSchedule(
   context: LocksContext,
   key: string,
-  timeouts: CallTimeouts,
+  timeouts: TimeoutSettings,
 ): Promise<LeaseInfo> {
   const records = new Map<string, LeaseRecord | null>()
   const loadIntoRecords = async (recordKey: string): Promise<void> => {

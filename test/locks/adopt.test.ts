@@ -27,7 +27,8 @@ describe('adopt', () => {
   it('a detached lease does not free the key, at its old deadline or when it is released (G5)', async () => {
     const { clock, net, client, readHolder } = createClientFixture()
     const original = await client().acquire('k', { ttlMs: 2_000, waitMs: 0 })
-    // A lease that is lost with a renewal in flight withdraws its claim. After detach, that would end the adopted lease.
+    // A lease that is lost with a renewal in flight withdraws its claim. After detach, that would end the adopted
+    // lease.
     net.hang('renew')
     await clock.advance(1_100)
     expect(net.callsOf('renew').length).toBeGreaterThan(0)

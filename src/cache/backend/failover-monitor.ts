@@ -13,8 +13,8 @@ import { isPermanent } from '../../core/errors.js'
 import { warn } from '../../core/warnings.js'
 import { BackgroundLoop } from '../background-loop.js'
 import { type CacheTime, STATUS_REFRESH_MS } from '../time.js'
+import { CallTimeouts } from './call-timeouts.js'
 import type { CacheBackend, StorePosition, StoreStatus } from './contract.js'
-import { TimeoutWatchdog } from './watchdog.js'
 
 /** These checks span 30 seconds, which is enough: Redis Sentinel demotes a reachable old primary after about 10. */
 const CHECKS_AFTER_INVALIDATION = 30_000 / STATUS_REFRESH_MS
@@ -25,8 +25,8 @@ const DUPLICATE_CLEAR_WINDOW_MS = 1_000
 
 export class FailoverMonitor {
   readonly #store: CacheBackend
-  /** A failed check is simply repeated. Checks have their own watchdog, so that their timeouts fail no other call. */
-  readonly #watchdog: TimeoutWatchdog
+  /** A failed check is simply repeated. Checks have their own `CallTimeouts`, so that a timeout fails no other call. */
+  readonly #timeouts: CallTimeouts
   readonly #time: CacheTime
   #lastSeenPosition: StorePosition | undefined
   #loop: BackgroundLoop | undefined
@@ -39,7 +39,7 @@ export class FailoverMonitor {
   constructor(store: CacheBackend, time: CacheTime, timeoutMs: number) {
     this.#store = store
     this.#time = time
-    this.#watchdog = new TimeoutWatchdog(time.clock, timeoutMs, store.silenceAdvice)
+    this.#timeouts = new CallTimeouts(time.clock, timeoutMs, store.silenceAdvice)
   }
 
   async fetchStatus(epochNames: readonly string[]): Promise<StoreStatus> {
@@ -101,7 +101,7 @@ export class FailoverMonitor {
     if (this.#checksLeft === 0 && disconnectCount === this.#disconnectCountAtLastCheck) return STATUS_REFRESH_MS
 
     try {
-      await this.#watchdog.watch(this.fetchStatus([]))
+      await this.#timeouts.watch(this.fetchStatus([]))
       this.#checksLeft = Math.max(0, this.#checksLeft - 1)
     } catch (error) {
       // After a transient error, the counters stay unchanged, so that the check is repeated.

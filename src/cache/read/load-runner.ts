@@ -42,8 +42,8 @@ export class LoadRunner<Key extends CacheKey, Value> {
 
   /** Whether the database needs protection, because the cache answers few reads or the database is slow. */
   get isLimitActive(): boolean {
-    const { connection, lagGuard, loadLimit, time } = this.#context
-    if (connection.outageError !== undefined || lagGuard.isBehind()) return true
+    const { connection, lagBypass, loadLimit, time } = this.#context
+    if (connection.outageError !== undefined || lagBypass.isBehind()) return true
     return loadLimit.isWarmingUp || loadLimit.isThrottled || time.now() < this.#overloadedUntilMs
   }
 

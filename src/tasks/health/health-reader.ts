@@ -80,8 +80,8 @@ export class HealthReader {
   }
 
   /**
-   * Like `readAndProbe`, for a caller that reads only once and so has no earlier waiters to go by. Locks that have been held
-   * for `stuckMs` are polled for waiters, for up to `watchMs`.
+   * Like `readAndProbe`, for a caller that reads only once and so has no earlier waiters to go by. Locks that have been
+   * held for `stuckMs` are polled for waiters, for up to `watchMs`.
    */
   async readAndWatchStuckKeys(options: ListOptions, stuckMs: number, watchMs: number): Promise<HealthSnapshot> {
     const { alarms, caller, store, prefix, timeline } = this.#context

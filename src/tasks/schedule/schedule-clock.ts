@@ -2,7 +2,7 @@
 // would start runs early, or conclude that a correctly recorded run lies in the future. So if the machine's clock
 // differs greatly from the store's clock, the schedules use the store's clock.
 
-import { type CallTimeouts, HedgedCall, sendWithOneRetry } from '../../core/hedged-call.js'
+import { HedgedCall, sendWithOneRetry, type TimeoutSettings } from '../../core/hedged-call.js'
 import { waitAtMost } from '../../core/time-limit.js'
 import type { LocksContext } from '../../locks/context.js'
 
@@ -50,7 +50,7 @@ export class ScheduleClock {
    * Reads the store's clock, unless that was done a moment ago. `key` is the full key of the job that asks. Waits for
    * the response only if there is no usable reading. Never rejects: after a failure, the previous reading still counts.
    */
-  async measureSkew(key: string, timeouts: CallTimeouts): Promise<void> {
+  async measureSkew(key: string, timeouts: TimeoutSettings): Promise<void> {
     const { store, timeline, alarms } = this.#context
     const isRecent = timeline.now() - this.#respondedAtMs < READING_REUSE_MS
     if (store.timeMs === undefined || isRecent) return
@@ -67,7 +67,7 @@ export class ScheduleClock {
     else if (this.skewMs() !== 0) await waitAtMost(alarms, CORRECTION_WAIT_MS, this.#pendingRead)
   }
 
-  async #readStoreClock(key: string, timeouts: CallTimeouts): Promise<void> {
+  async #readStoreClock(key: string, timeouts: TimeoutSettings): Promise<void> {
     const { store, timeline } = this.#context
     const hedgedCall = new HedgedCall<number | undefined>(this.#context, 'a request for its time', timeouts)
     const { answer: storeMs, sentMs } = await sendWithOneRetry(hedgedCall, async (call) => store.timeMs?.(key, call))

@@ -1,7 +1,7 @@
 // `peek` returns only what `get` could return as a fresh hit, and never loads. The clock is virtual.
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
-import { FollowerLagGuard } from '../../../src/cache/follow/lag-guard.js'
+import { LagBypass } from '../../../src/cache/follow/lag-bypass.js'
 import type { CacheOptions, NamespaceOptions } from '../../../src/cache/index.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { ClosedError, createLeases } from '../../../src/index.js'
@@ -93,7 +93,7 @@ it('misses while a follower is behind', async () => {
   await rows.get(1)
   expect(await rows.peek(1)).toEqual(table.read(1))
 
-  vi.spyOn(FollowerLagGuard.prototype, 'isBehind').mockReturnValueOnce(true)
+  vi.spyOn(LagBypass.prototype, 'isBehind').mockReturnValueOnce(true)
 
   expect(await rows.peek(1)).toBeUndefined()
 })

@@ -95,7 +95,7 @@ export const mutations: readonly Mutation[] = [
     guard: 'a call to the store times out',
     scenario: 'keys',
     seed: 1,
-    patch: ['backend/watchdog.ts', '?.reject(error)', ''],
+    patch: ['backend/call-timeouts.ts', '?.reject(error)', ''],
   },
   {
     guard: "a read checks the versions of the entry's tags",

@@ -1,9 +1,10 @@
 // Tests the watchdog and process groups directly, for timings that a test of `holdfast run` cannot arrange. The
-// watchdog is the process that starts the command and stops it at the lease's deadline, and a `Guard` controls it.
+// watchdog is the process that starts the command and stops it at the lease's deadline, and a `WatchdogHandle` controls
+// it.
 import { execFileSync, spawn } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
-import { Guard } from '../../../build/modules/cli/run/guard.js'
+import { WatchdogHandle } from '../../../build/modules/cli/run/watchdog-handle.js'
 import { addMs, type Instant, minInstant, msUntil, now } from '../../../src/cli/run/instants.js'
 import { isGroupGone, signalGroup } from '../../../src/cli/run/process-group.js'
 import { fastStartEnv } from '../../runner/fast-start.js'
@@ -14,7 +15,7 @@ import { createWorkspace, isProcessAlive } from '../harness.js'
 Object.assign(process.env, fastStartEnv())
 
 // The grace period is long, because a watchdog that is late by more than that sends SIGKILL instead of SIGTERM.
-const startGuard = () => Guard.start({ key: 'k', graceMs: 20_000, files: [], onExited: () => {} })
+const startWatchdog = () => WatchdogHandle.start({ key: 'k', graceMs: 20_000, files: [], onExited: () => {} })
 
 describe('the watchdog', () => {
   it.each<[string, (start: Instant) => Instant]>([
@@ -24,9 +25,9 @@ describe('the watchdog', () => {
   ])('does not start a command whose deadline has passed on %s', async (_, makeDeadline) => {
     const workspace = createWorkspace()
     const command = { file: 'touch', args: [workspace.file('ran')], env: {}, files: [] }
-    const guard = await startGuard()
+    const handle = await startWatchdog()
 
-    const result = await guard.run(command, makeDeadline(now()))
+    const result = await handle.run(command, makeDeadline(now()))
 
     expect(result).toMatchObject({ is: 'not started', why: 'late' })
     expect(existsSync(workspace.file('ran'))).toBe(false)
@@ -43,8 +44,8 @@ describe('the watchdog', () => {
 
       // On a busy machine, the 500 ms can pass before the command starts, so this retries with a new watchdog.
       const started = await waitUntil('a watchdog gets the command before its deadline', async () => {
-        const guard = await startGuard()
-        const attempt = await guard.run(command, makeDeadline(now()))
+        const handle = await startWatchdog()
+        const attempt = await handle.run(command, makeDeadline(now()))
         return attempt.is === 'started' && attempt
       })
 
@@ -57,7 +58,7 @@ describe('the watchdog', () => {
     onTestFinished,
   }) => {
     const workspace = createWorkspace(onTestFinished)
-    const guard = await startGuard()
+    const handle = await startWatchdog()
     const command = {
       file: 'sh',
       args: ['-c', `while [ ! -e ${workspace.file('go')} ]; do sleep 0.05; done; exit 6`],
@@ -65,10 +66,10 @@ describe('the watchdog', () => {
       files: [],
     }
     const firstDeadline = addMs(now(), 4_000)
-    const started = await guard.run(command, firstDeadline)
+    const started = await handle.run(command, firstDeadline)
     if (started.is !== 'started') throw new Error('the command did not start')
 
-    guard.renewed(addMs(now(), 60_000))
+    handle.renewed(addMs(now(), 60_000))
     await waitUntil('the first deadline has passed', () => msUntil(firstDeadline, now()) < -500)
     expect(isProcessAlive(started.pgid)).toBe(true)
 
@@ -83,8 +84,8 @@ describe('the watchdog', () => {
       env: { ...createWorkspace().env } as Record<string, string>,
       files: [],
     }
-    const guard = await startGuard()
-    const started = await guard.run(command, addMs(now(), 60_000))
+    const handle = await startWatchdog()
+    const started = await handle.run(command, addMs(now(), 60_000))
     if (started.is !== 'started') throw new Error('the command did not start')
     const watchdogPid = Number(execFileSync('ps', ['-o', 'ppid=', '-p', `${started.pgid}`]))
 

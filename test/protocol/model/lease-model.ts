@@ -1,4 +1,4 @@
-// A model of all operations on one key. The store runs the real protocol, and the clients follow src/client. The
+// A model of all operations on one key. The store runs the real protocol, and the clients follow src/locks. The
 // network delays, loses and reorders messages, and duplicates them if the scope says so. A frozen process is one that
 // takes no step for a while. Each guard can be switched off, and the model must then find a violation.
 import { admits } from '../../../src/fence/fence.js'

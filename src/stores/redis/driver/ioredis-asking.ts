@@ -17,13 +17,13 @@ export function handleAskingErrors(client: object): void {
   const cluster: Cluster = client
   memoizeOnClient(cluster, 'redis.asking', () => {
     const nodes = cluster.nodes?.()
-    if (Array.isArray(nodes)) nodes.forEach(guardNode) // A Proxy may have returned a promise.
-    cluster.on?.('+node', guardNode)
+    if (Array.isArray(nodes)) nodes.forEach(ignoreAskingRejections) // A Proxy may have returned a promise.
+    cluster.on?.('+node', ignoreAskingRejections)
     return {}
   })
 }
 
-function guardNode(node: ClusterNode): void {
+function ignoreAskingRejections(node: ClusterNode): void {
   const { asking } = node
   if (asking === undefined) return
 

@@ -101,7 +101,7 @@ export const storeMutations: readonly Mutation[] = [
     guard: 'a revoked lease keeps the key until it expires',
     file: PROTOCOL_FILE,
     find: 'updateLease(nextState, claim, { revoked: true })',
-    replace: 'forget(nextState, claim, nowMs, rules, true)',
+    replace: 'tombstone(nextState, claim, nowMs, rules, true)',
     scenario: 'operator',
     seeds: 20,
     expects: ['G1', 'G5'],

@@ -1,5 +1,5 @@
 // A cache without a shared store learns of other processes' writes only by following the database's changes. While a
-// `LogFollower` lags too far behind, or after an iterable of changes has thrown, entries may be stale. So this guard
+// `LogFollower` lags too far behind, or after an iterable of changes has thrown, entries may be stale. So this class
 // makes reads bypass the cache.
 //
 // Each read checks the lag against the clock. A timer would not be enough: when a frozen process resumes, reads could
@@ -11,7 +11,7 @@ import { reportFollowFailure } from './warnings.js'
 
 const LAG_MAX_MS = 5_000
 
-export class FollowerLagGuard {
+export class LagBypass {
   readonly #context: { readonly time: CacheTime; readonly events: EventDispatcher<CacheEvent> }
   /** Each follower, identified by its array of tables, has applied all changes committed before this time. */
   readonly #caughtUpToMs = new Map<readonly string[], number>()

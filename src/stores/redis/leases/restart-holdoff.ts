@@ -35,7 +35,7 @@ interface NodeCheck {
   restart: Restart | undefined | Promise<Restart | undefined>
 }
 
-export class RestartGuard {
+export class RestartHoldoff {
   readonly #server: Server
   readonly #countDisconnects: () => number
   /** Outside a Cluster, the only address is undefined. */

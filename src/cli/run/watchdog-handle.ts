@@ -21,7 +21,7 @@ export interface CommandExit extends ExitStatus {
 export type StartResult =
   { readonly is: 'started'; readonly pgid: number; readonly gone: Promise<CommandExit> } | NotStarted
 
-export interface GuardOptions {
+export interface WatchdogHandleOptions {
   readonly key: string
   /** The time from SIGTERM to SIGKILL. */
   readonly graceMs: number
@@ -35,21 +35,21 @@ const WATCHDOG_START_TIMEOUT_MS = 10_000
 
 const SESSION_POLL_INTERVAL_MS = 50
 
-/** Controls one watchdog, which runs one command. Call `Guard.start`, then either `run` or `abandon`. */
-export class Guard {
+/** Controls one watchdog, which runs one command. Call `WatchdogHandle.start`, then either `run` or `abandon`. */
+export class WatchdogHandle {
   readonly #watchdog: ChildProcess
-  readonly #options: GuardOptions
+  readonly #options: WatchdogHandleOptions
   readonly #watchdogExited: Promise<void>
   #deadline: Instant | undefined
   #fallbackKillTimer: Timer | undefined
 
-  private constructor(watchdog: ChildProcess, options: GuardOptions) {
+  private constructor(watchdog: ChildProcess, options: WatchdogHandleOptions) {
     this.#watchdog = watchdog
     this.#options = options
     this.#watchdogExited = new Promise((resolve) => watchdog.once('exit', () => resolve()))
   }
 
-  static async start(options: GuardOptions): Promise<Guard> {
+  static async start(options: WatchdogHandleOptions): Promise<WatchdogHandle> {
     const forkedAt = now()
     const stdio = buildStdioOption(options.files)
     const unusedFd = stdio.indexOf('ignore')
@@ -61,13 +61,13 @@ export class Guard {
     })
     watchdog.on('error', () => {}) // the 'exit' event handles failures
 
-    const guard = new Guard(watchdog, options)
-    const ready = await guard.#waitForMessage(
+    const handle = new WatchdogHandle(watchdog, options)
+    const ready = await handle.#waitForMessage(
       (message) => (message.is === 'ready' ? message : undefined),
       WATCHDOG_START_TIMEOUT_MS,
     )
     if (ready === undefined) {
-      guard.abandon()
+      handle.abandon()
       throw new CliError(
         EXIT.internal,
         'the watchdog process did not start, so the command was not run: check the memory and process limits of this machine',
@@ -78,13 +78,13 @@ export class Guard {
     // reading lies between `forkedAt` and now. The tolerance of 1 ms allows for the rounding of `Date.now`.
     const clocksDisagree = msUntil(ready.at, forkedAt) < -1 || msUntil(now(), ready.at) < -1
     if (clocksDisagree) {
-      guard.abandon()
+      handle.abandon()
       throw new CliError(
         EXIT.internal,
         'the clocks of holdfast and its watchdog do not agree, so the command was not run: try again, and report a bug if this repeats',
       )
     }
-    return guard
+    return handle
   }
 
   async run(command: CommandLine, deadline: Instant): Promise<StartResult> {

@@ -17,7 +17,7 @@ interface PendingCall {
   reject(error: unknown): void
 }
 
-export class TimeoutWatchdog {
+export class CallTimeouts {
   /** The number of timeouts since the store last answered a call, with a value or with an error. */
   timeoutsInARow = 0
   readonly #clock: Clock
