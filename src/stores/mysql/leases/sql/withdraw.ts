@@ -1,6 +1,7 @@
 // A client that stops waiting, or does not know whether its acquire was applied, withdraws its claim (the id of its
 // request). Otherwise the key could be held for a client that no longer wants it. `WITHDRAW` is the stored procedure
 // that the store calls, and `FORGET_ONE` does the work, also for a forced revocation. row.ts declares the variables.
+// `forget_one` is `tombstone` of protocol.ts, under the name that is installed in databases.
 import { OK, sql } from '../../../shared/sql/routine-text.js'
 import { NO_WAKE } from '../reply.js'
 import { removeSharedHolder } from './limit.js'

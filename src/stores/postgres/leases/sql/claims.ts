@@ -7,7 +7,7 @@ import { IS_SHARED } from './row.js'
 
 /**
  * `key_row` is the caller's copy of the locked row. `end_claim` and `forget` return it changed, for the caller to
- * store.
+ * store. `forget` is `tombstone` of protocol.ts, under the name that is installed in databases.
  */
 export const CLAIM_FUNCTIONS = sql`
 -- endClaim of protocol.ts: removes a claim from the queue, and ends its lease if it has one.
