@@ -1,3 +1,4 @@
+// @module-tag unit
 // The order of keys in the web UI.
 import fc from 'fast-check'
 import { expect, it } from 'vitest'

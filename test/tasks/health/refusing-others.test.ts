@@ -1,3 +1,4 @@
+// @module-tag servers
 // Monitoring reports a real MongoDB, etcd, NATS or SQLite that answers reads but refuses locks.
 import fs, { statSync } from 'node:fs'
 import { jetstreamManager } from '@nats-io/jetstream'

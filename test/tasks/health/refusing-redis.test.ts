@@ -1,3 +1,4 @@
+// @module-tag servers
 // Monitoring reports a real Redis, Cluster or quorum that answers reads but refuses locks.
 import { mkdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,3 +1,4 @@
+// @module-tag servers
 // Monitoring reports a real Postgres or MySQL that answers reads but refuses locks.
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { MysqlServer } from '../../servers/mysql.js'
