@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { type ChildProcessWithoutNullStreams, execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { cpSync, readFileSync } from 'node:fs'
+import { cpSync, readFileSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { promisify } from 'node:util'
 import pg from 'pg'
@@ -61,6 +61,10 @@ export class Application {
 
   read(file: string): string {
     return readFileSync(join(this.#folder, file), 'utf8')
+  }
+
+  write(file: string, text: string): void {
+    writeFileSync(join(this.#folder, file), text)
   }
 
   async test(): Promise<void> {

@@ -1,4 +1,5 @@
-// Checks examples/nestjs with two processes: its cache, scheduled job, web UI, idempotent route and graceful shutdown.
+// Checks examples/nestjs with two processes: its cache, scheduled job, web UI, idempotent routes and graceful shutdown.
+// Everything that depends on the HTTP platform is checked on both Express and Fastify.
 import assert from 'node:assert/strict'
 import { createLeases } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
@@ -39,7 +40,7 @@ export async function checkNestjs(app: Application): Promise<void> {
 
   await checkRepeatedRun(app)
   await checkWebUi(second)
-  await checkIdempotency(first, second)
+  await checkIdempotency(first, second, 'express')
 
   // The shutdown begins while the job waits for its fence. Its write after that wait needs TypeORM's connection,
   // which the example closes in onModuleDestroy.
@@ -67,7 +68,24 @@ export async function checkNestjs(app: Application): Promise<void> {
 
   const write = { path: '/prices/tea/raise', ...ADMIN_AUTH, body: { cents: 10 } }
   await checkShutdown(await app.start({ ADMIN_PASSWORD: 'secret' }), { read: '/prices/tea', write })
+
+  switchToFastify(app)
+  const [third, fourth] = await app.startTwo({ ADMIN_PASSWORD: 'secret' })
+  await checkWebUi(fourth)
+  await checkIdempotency(third, fourth, 'fastify')
+  await fourth.stop()
+  await checkShutdown(third, { read: '/prices/tea', write })
+
   await app.test()
+}
+
+/** Makes the change that the example's README describes, in the compiled `main.ts`. */
+function switchToFastify(app: Application): void {
+  const onExpress = app.read('dist/main.js')
+  const adapter = "new (require('@nestjs/platform-fastify').FastifyAdapter)()"
+  const onFastify = onExpress.replace('.AppModule)', `.AppModule, ${adapter})`)
+  assert.notEqual(onFastify, onExpress)
+  app.write('dist/main.js', onFastify)
 }
 
 /** Repeats a run that has already committed, as can happen after a restart. That night must still have one row. */
@@ -83,16 +101,23 @@ async function checkRepeatedRun({ pool }: Application): Promise<void> {
   assert.equal(await countRowsIn('price_history'), 1, 'a repeated run wrote its rows twice')
 }
 
-async function checkIdempotency(first: Process, second: Process): Promise<void> {
+async function checkIdempotency(first: Process, second: Process, key: string): Promise<void> {
+  await first.request('PUT /prices/tea', { cents: 400 })
   const raised = { status: 201, body: { cents: 410 } }
-  assert.deepEqual(await raisePrice(first, 'first'), raised)
-  assert.deepEqual(await raisePrice(second, 'first'), raised)
+  assert.deepEqual(await raisePrice(first, key), raised)
+  assert.deepEqual(await raisePrice(second, key), raised)
 
-  assert.equal((await raisePrice(second, 'first', {})).status, 401, 'the guard runs before a replay')
+  assert.equal((await raisePrice(second, key, {})).status, 401, 'the guard runs before a replay')
   assert.equal((await second.request('POST /prices/tea/raise', { cents: 10 }, ADMIN_AUTH)).body.code, 'KEY_MISSING')
 
-  await Promise.all([raisePrice(first, 'second'), raisePrice(second, 'third')])
+  await Promise.all([raisePrice(first, `${key}-2`), raisePrice(second, `${key}-3`)])
   await eventually('both raises count', async () => (await first.request('GET /prices/tea')).body.cents === 430)
+
+  const pay = (process: Process) =>
+    process.request('POST /payments', { cents: 100 }, { ...ADMIN_AUTH, 'idempotency-key': key })
+  const [payment, retry] = await Promise.all([pay(first), pay(second)])
+  assert.equal(payment.status, 201)
+  assert.deepEqual(retry, payment)
 }
 
 /** One route serves the web UI's files, data and actions, and requires authentication. */

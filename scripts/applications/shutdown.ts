@@ -24,16 +24,16 @@ export const SHOP_ROUTES: Routes = {
  * its body and takes its lock. The other never finishes.
  */
 export async function checkShutdown(server: Process, { read, write }: Routes): Promise<void> {
-  async function sendHeaders(key: string) {
+  async function sendHeaders() {
     const { authorization, path } = write
-    const headers = { authorization, 'idempotency-key': key, 'content-type': 'application/json' }
+    const headers = { authorization, 'idempotency-key': randomUUID(), 'content-type': 'application/json' }
     const post = request(server.url + path, { method: 'POST', headers: { ...headers, expect: '100-continue' } })
     // "100 Continue" proves that the server has the request, and is waiting for its body.
     await once(post, 'continue')
     return post
   }
 
-  const [slowRequest, stuckRequest] = await Promise.all([sendHeaders('slow'), sendHeaders('stuck')])
+  const [slowRequest, stuckRequest] = await Promise.all([sendHeaders(), sendHeaders()])
   const stuckRequestError = once(stuckRequest, 'error')
   const { lastResponse } = await startKeepAliveTraffic(server.url + read)
 

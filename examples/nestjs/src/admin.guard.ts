@@ -1,5 +1,5 @@
 import { createHash, timingSafeEqual } from 'node:crypto'
-import type { IncomingMessage, ServerResponse } from 'node:http'
+import type { IncomingMessage } from 'node:http'
 import { type CanActivate, type ExecutionContext, UnauthorizedException } from '@nestjs/common'
 
 const hash = (text: string) => createHash('sha256').update(text).digest()
@@ -14,7 +14,7 @@ export class AdminGuard implements CanActivate {
       request.user = 'admin'
       return true
     }
-    context.switchToHttp().getResponse<ServerResponse>().setHeader('www-authenticate', 'Basic realm="admin"')
+    context.switchToHttp().getResponse().header('www-authenticate', 'Basic realm="admin"')
     throw new UnauthorizedException()
   }
 }

@@ -5,6 +5,8 @@ import { addTransactionalDataSource, initializeTransactionalContext, StorageDriv
 import { CreatePrices1700000000000 } from './create-prices.migration'
 import { Holdfast, HoldfastModule } from './holdfast.module'
 import { LeasesController } from './leases.controller'
+import { PaymentProvider } from './payment-provider'
+import { PaymentsController } from './payments.controller'
 import { Price } from './price.entity'
 import { PriceHistoryJob } from './price-history.job'
 import { PricesController } from './prices.controller'
@@ -22,8 +24,8 @@ initializeTransactionalContext({ storageDriver: StorageDriver.AUTO })
       migrations: [CreatePrices1700000000000],
     }),
   ],
-  controllers: [PricesController, LeasesController],
-  providers: [PricesService, PriceHistoryJob],
+  controllers: [PricesController, PaymentsController, LeasesController],
+  providers: [PricesService, PriceHistoryJob, PaymentProvider],
 })
 export class AppModule {
   constructor(
@@ -36,6 +38,7 @@ export class AppModule {
   // Processes that start together migrate one after the other.
   async onModuleInit() {
     await this.holdfast.leases.hold('migrations', { waitMs: 300_000 }, () => this.dataSource.runMigrations())
+    await this.holdfast.records.install() // onceInTransaction does not create its table
   }
 
   // A provider can disconnect in any hook, as a PrismaService does in this one, because main.ts ends the jobs first.

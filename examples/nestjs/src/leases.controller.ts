@@ -13,7 +13,12 @@ export class LeasesController {
   }
 
   @All('leases')
-  page(@Req() request: UiRequest, @Res() response: UiResponse) {
-    this.ui(request, response)
+  page(
+    @Req() request: UiRequest & { raw?: UiRequest },
+    @Res() response: UiResponse & { raw?: UiResponse; hijack?(): void },
+  ) {
+    // Fastify wraps Node's request and response, whereas Express extends them.
+    response.hijack?.()
+    this.ui(request.raw ?? request, response.raw ?? response)
   }
 }

@@ -1,17 +1,21 @@
 import {
+  BadRequestException,
   Body,
   Controller,
   Get,
+  Headers,
   NotFoundException,
   Param,
   ParseIntPipe,
   Post,
   Put,
+  Req,
+  UseFilters,
   UseGuards,
-  UseInterceptors,
 } from '@nestjs/common'
+import { fingerprintOf, keyOf } from 'holdfast/idempotency'
 import { AdminGuard } from './admin.guard'
-import { IdempotencyInterceptor } from './idempotency.interceptor'
+import { IdempotencyFilter } from './idempotency.filter'
 import { PricesService } from './prices.service'
 
 @Controller('prices')
@@ -33,8 +37,14 @@ export class PricesController {
 
   @Post(':product/raise')
   @UseGuards(AdminGuard)
-  @UseInterceptors(IdempotencyInterceptor)
-  async raise(@Param('product') product: string, @Body('cents', ParseIntPipe) cents: number) {
-    return { cents: await this.prices.raise(product, cents) }
+  @UseFilters(IdempotencyFilter)
+  async raise(
+    @Req() { user }: { user: string },
+    @Param('product') product: string,
+    @Body('cents', ParseIntPipe) cents: number,
+    @Headers('idempotency-key') clientKey?: string,
+  ) {
+    if (!clientKey) throw new BadRequestException({ code: 'KEY_MISSING' })
+    return { cents: await this.prices.raise(keyOf('raise', user, fingerprintOf(clientKey)), product, cents) }
   }
 }

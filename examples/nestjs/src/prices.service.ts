@@ -1,6 +1,7 @@
 import { Injectable, NotFoundException } from '@nestjs/common'
 import type { Grant } from 'holdfast'
 import { createCache, typeormTransactions } from 'holdfast/cache'
+import { fingerprintOf, onceInTransaction } from 'holdfast/idempotency'
 import { postgresChanges } from 'holdfast/postgres'
 import { DataSource } from 'typeorm'
 import { Transactional } from 'typeorm-transactional'
@@ -45,17 +46,22 @@ export class PricesService {
   }
 
   // The lock is outside the transaction, so it is released after the commit.
-  raise(product: string, cents: number) {
-    return this.holdfast.leases.hold(`price:${product}`, ({ grant }) => this.raiseWith(grant, product, cents))
+  raise(key: string, product: string, cents: number) {
+    return this.holdfast.leases.hold(`price:${product}`, ({ grant }) => this.raiseWith(grant, key, product, cents))
   }
 
   // Await one statement at a time: a statement that outlives a rollback would commit without the fence.
   @Transactional()
-  private async raiseWith(grant: Grant, product: string, cents: number) {
-    await this.holdfast.fence.admit(this.dataSource.manager, grant)
-    const before = await this.get(product) // inside a transaction, this reads the database
-    if (before === undefined) throw new NotFoundException()
-    await this.set(product, before + cents)
-    return before + cents
+  private async raiseWith(grant: Grant, key: string, product: string, cents: number) {
+    const { fence, records } = this.holdfast
+    const tx = this.dataSource.manager
+    await fence.admit(tx, grant)
+    // The idempotency key commits together with the price, so a retry cannot raise it twice.
+    return onceInTransaction(tx, records, { key, fingerprint: fingerprintOf({ product, cents }) }, async () => {
+      const before = await this.get(product) // inside a transaction, this reads the database
+      if (before === undefined) throw new NotFoundException()
+      await this.set(product, before + cents)
+      return before + cents
+    })
   }
 }
