@@ -1,6 +1,6 @@
 // @module-tag servers
-// Runs the programs of docs/guides/recipes.md and examples/oauth unchanged on Postgres, and checks what their pages
-// say about them.
+// Runs the programs of examples/webhook, examples/oauth and examples/health unchanged on Postgres, and checks what
+// their pages say about them.
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -11,13 +11,14 @@ import { text } from 'node:stream/consumers'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { root, sqlOf } from '../scripts/examples/found.js'
+import { modulesOf } from '../scripts/examples/set-up.js'
 import { createLeases } from '../src/index.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
 import { PagePrograms, terminateAndGetExitCode } from './page-programs.js'
 import { PostgresServer } from './servers/postgres.js'
 import { waitUntil } from './servers/waiting.js'
 
-const PAGE = 'docs/guides/recipes.md'
+const WEBHOOK_PAGE = 'examples/webhook/README.md'
 const HOUR_MS = 3_600_000
 
 /** An application that uses `oauth.mjs`. It answers each message, a tenant's name, with that tenant's token. */
@@ -42,10 +43,11 @@ let programs: PagePrograms
 
 beforeAll(async () => {
   postgres = await PostgresServer.start()
-  await postgres.sql(sqlOf(PAGE))
+  await postgres.sql(sqlOf(WEBHOOK_PAGE))
   await postgres.sql(sqlOf('examples/oauth/README.md'))
-  programs = new PagePrograms(postgres, PAGE)
+  programs = new PagePrograms(postgres, WEBHOOK_PAGE)
   programs.write('oauth', readFileSync(join(root, 'examples/oauth/oauth.mjs'), 'utf8'))
+  programs.write('health', modulesOf('examples/health/README.md').health ?? '')
   programs.write('worker', WORKER_PROGRAM)
 })
 
@@ -101,7 +103,7 @@ describe('the webhook recipe', () => {
   it("accepts only events that Stripe has signed, if verify uses the page's call of Stripe's library", async () => {
     const require = createRequire(import.meta.url)
     const secret = 'whsec_test'
-    const [, stripeCall] = /`(Stripe\.[^`]+)`/.exec(readFileSync(join(root, PAGE), 'utf8')) ?? []
+    const [, stripeCall] = /`(Stripe\.[^`]+)`/.exec(readFileSync(join(root, WEBHOOK_PAGE), 'utf8')) ?? []
     const stripeVerify = `import Stripe from '${require.resolve('stripe')}'
       const secret = '${secret}'
       const verify = (body, headers) => ${stripeCall}`
