@@ -1,6 +1,6 @@
 // @module-tag servers
-// The guide to tenant schedules has a `bill` function that catches up on every day without an invoice. This test
-// extracts it from the guide and runs it, unchanged, on Postgres.
+// examples/tenants has a `bill` function that catches up on every day without an invoice. This test extracts it from
+// the README and runs it, unchanged, on Postgres.
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import pg from 'pg'
@@ -9,17 +9,17 @@ import { docExamples, root } from '../../../../scripts/examples/found.js'
 import { createDatabase } from '../../../../scripts/examples/servers.js'
 import { PostgresServer } from '../../../servers/postgres.js'
 
-const GUIDE = 'docs/guides/tenant-schedules.md'
+const PAGE = 'examples/tenants/README.md'
 
-it("the guide's bill() creates one invoice for each past day, even if runs repeat, overlap or are missed", async () => {
+it("the example's bill() creates one invoice for each past day, even if runs repeat, overlap or are missed", async () => {
   const exampleFile = join(root, '.cache/guides/invoices.mjs')
   mkdirSync(join(exampleFile, '..'), { recursive: true })
-  writeFileSync(exampleFile, docExamples.find(({ from, name }) => from === GUIDE && name === 'invoices')?.code ?? '')
+  writeFileSync(exampleFile, docExamples.find(({ from, name }) => from === PAGE && name === 'invoices')?.code ?? '')
   const { bill } = await import(exampleFile)
 
   const postgres = await PostgresServer.start()
   onTestFinished(() => postgres.stop())
-  const pool = new pg.Pool({ connectionString: (await createDatabase(postgres, GUIDE)).DATABASE_URL })
+  const pool = new pg.Pool({ connectionString: (await createDatabase(postgres, PAGE)).DATABASE_URL })
   onTestFinished(() => pool.end())
   await pool.query("insert into tenants values ('ada', 'Asia/Tokyo', '2026-03-01')")
 
