@@ -1,6 +1,6 @@
 // @module-tag servers
-// Tests code that users copy: the signal handlers in the docs and examples, and the migration guide's run coordinator
-// for node-cron, which runs here exactly as it is printed.
+// Tests code that users copy: the signal handlers in the docs and examples, and the run coordinator of
+// examples/node-cron, which runs here exactly as it is printed.
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -40,7 +40,7 @@ it('with the documented node-cron coordinator, two processes never start the sam
   writeFileSync(join(cwd, 'leases.mjs'), readCodeBlock('docs/getting-started.md', 'leases.mjs'))
   const reportSkips =
     "for (const task of cron.getTasks().values()) task.on('execution:skipped', (e) => console.log(e.reason))"
-  writeFileSync(join(cwd, 'cron.mjs'), readCodeBlock('docs/guides/migrating.md', 'cron.mjs') + reportSkips)
+  writeFileSync(join(cwd, 'cron.mjs'), readCodeBlock('examples/node-cron/README.md', 'cron.mjs') + reportSkips)
 
   const lines: string[] = []
   const env = { DATABASE_URL: postgres.url }
