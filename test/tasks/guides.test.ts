@@ -31,9 +31,8 @@ interface ExampleProcess {
 }
 
 describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) => {
-  /** Writes the files of a guide and creates a database. Returns a function that starts a process of the example. */
-  async function prepareExample(guide: string, example: string, { onTestFailed, onTestFinished }: TestContext) {
-    const page = `docs/guides/${guide}.md`
+  /** Writes the files of a page and creates a database. Returns a function that starts a process of the example. */
+  async function prepareExample(page: string, example: string, { onTestFailed, onTestFinished }: TestContext) {
     const cwd = join(root, '.cache/guides', `${example}-${signal}`)
     mkdirSync(cwd, { recursive: true })
     for (const [name, code] of Object.entries(modulesOf(page))) writeFileSync(join(cwd, `${name}.mjs`), code)
@@ -60,7 +59,7 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
     ['leader-election', 'rates', 1],
     ['partitions', 'orders', 16],
   ] as const)('%s, %s.mjs: another process takes over all the work', async ([guide, example, lineCount], context) => {
-    const startProcess = await prepareExample(guide, example, context)
+    const startProcess = await prepareExample(`docs/guides/${guide}.md`, example, context)
     const doesAllWork = ({ output }: ExampleProcess) => new Set(output.match(/.+\n/g)).size === lineCount
     const first = await startProcess()
     await waitFor(() => doesAllWork(first))
@@ -81,7 +80,7 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
   })
 
   it('export.mjs: another process finishes the run, and exports no part twice', async (context) => {
-    const startProcess = await prepareExample('scheduled-jobs', 'export', context)
+    const startProcess = await prepareExample('examples/export/README.md', 'export', context)
     const first = await startProcess()
     const [, scheduledFor] = await waitFor(() => /part 1 of (.+)\n/.exec(first.output))
 
@@ -94,7 +93,7 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
   })
 
   it('customers.mjs: another process serves the requests for the customer', async (context) => {
-    const startProcess = await prepareExample('partitions', 'customers', context)
+    const startProcess = await prepareExample('docs/guides/partitions.md', 'customers', context)
     /** Returns the response's body, the target of a redirect, or null if there is neither. */
     const requestCustomer = ({ url }: ExampleProcess) =>
       fetch(`${url}/42`, { redirect: 'manual' })
