@@ -116,16 +116,17 @@ while (rows.length === 0) ({ rows } = await pool.query('select orders from repor
 await closeHoldfast()
 console.log(rows[0].orders)`
 
-/** Returns the code block of the idempotency guide that contains `call`, compiled to JavaScript. */
-function findPaymentExample(call: string): string {
-  const example = Object.values(modulesOf('docs/guides/idempotency.md')).find((code) => code.includes(call)) ?? ''
+/** Returns the code block of `page` that contains `call`, compiled to JavaScript. */
+function findPaymentExample(call: string, page = 'docs/guides/idempotency.md'): string {
+  const example = Object.values(modulesOf(page)).find((code) => code.includes(call)) ?? ''
   return ts.transpile(example, { target: ts.ScriptTarget.ESNext })
 }
 
 /** Returns the payment example with the key that "Declined payments" recommends for it. */
 function buildPayWithDeclines(): string {
   const pay = findPaymentExample('function pay(').replace("keyOf('payment', order.id)", 'paymentKey(order)')
-  return pay + findPaymentExample('function paymentKey(').replace(/^import .*/, '')
+  const paymentKey = findPaymentExample('function paymentKey(', 'examples/declined-payments/README.md')
+  return pay + paymentKey.replace(/^import .*/, '')
 }
 
 /** Returns the output of a script, which must exit by itself with code 0. */
