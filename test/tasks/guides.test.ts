@@ -1,7 +1,7 @@
 // @module-tag alone
-// Runs the examples of the guides as real processes, and checks that they fail over as their pages say. Each test kills
-// or freezes the first process, and then starts a second. The examples run unchanged, so each takeover waits for the
-// default TTL.
+// Runs the examples of the guides and of examples/export as real processes, and checks that they fail over as their
+// pages say. Each test kills or freezes the first process, and then starts a second. The examples run unchanged, so
+// each takeover waits for the default TTL.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
