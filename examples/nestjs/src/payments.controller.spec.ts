@@ -10,7 +10,7 @@ import { PaymentsController } from './payments.controller'
 
 describe.each([
   ['Express', () => new ExpressAdapter()],
-  ['Fastify', () => new FastifyAdapter()],
+  ['Fastify', () => new FastifyAdapter({ skipMiddie: true })], // Jest cannot load middie before Node 24.9
 ])('on %s', (_platform, createAdapter) => {
   const charge = jest.fn()
   const firstPayment = [201, { id: 1, cents: 100 }]
