@@ -41,9 +41,9 @@ export function fingerprintOf(value: unknown): string {
 export function fingerprintOfJson(json: string): string {
   try {
     const value: unknown = JSON.parse(json)
-    if (areNumbersLossless(json)) return fingerprintOf(value)
+    if (typeof json === 'string' && areNumbersLossless(json)) return fingerprintOf(value)
   } catch {
-    // The JSON is invalid or has no canonical form, so the text itself is hashed, and marked with a `t`.
+    // The JSON is invalid or has no canonical form, so the text itself is hashed, like a buffer, and marked with a `t`.
   }
   return `${FORMAT_VERSION}t-${sha256(json)}`
 }
