@@ -1,4 +1,5 @@
 // Finds out why a quorum would refuse a lock although a majority of its nodes answers: too many of them cannot vote.
+import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import {
   checkCall,
@@ -9,33 +10,33 @@ import {
   successfulAnswers,
 } from './quorum.js'
 
-/** Without a reason, the node or the quorum would grant a lock. */
-interface Verdict {
-  readonly reason: string | undefined
-}
-
 export async function findRefusal(quorum: Quorum, key: string, call?: CallOptions): Promise<string | undefined> {
   const { nodes, majority } = quorum
   const label = 'a health check'
   checkCall(quorum, call, label)
 
-  const { reason } = await runRound<Verdict, Verdict>(quorum, call, {
+  const refusals = new Map<number, string>()
+  const { reason } = await runRound<void, { readonly reason: string | undefined }>(quorum, call, {
     label,
-    async send(store, options) {
+    async send(store, options, index) {
       if (store.findRefusal === undefined) await store.inspect(key, options)
-      const refusal = await store.findRefusal?.(key, options)
+      const storeRefusal = await store.findRefusal?.(key, options)
       const uptimeMs = await readUptimeMsIfTooShort(quorum, store, options)
-      return { reason: refusal ?? (uptimeMs === undefined ? undefined : recentRestartError(uptimeMs).message) }
+      const refusal = storeRefusal ?? (uptimeMs === undefined ? undefined : recentRestartError(uptimeMs).message)
+      if (refusal === undefined) return
+
+      // As in an acquire, the node counts as failed, so that the round waits longer for the nodes that it now needs.
+      refusals.set(index, refusal)
+      throw new StoreError(refusal, { outcome: 'none' })
     },
     decide(replies) {
-      const verdicts = successfulAnswers(replies)
-      if (verdicts.filter(({ reason }) => reason === undefined).length >= majority) return { reason: undefined }
-      if (replies.includes(undefined) || verdicts.length < majority) return undefined
+      const voterCount = successfulAnswers(replies).length
+      if (voterCount >= majority) return { reason: undefined }
+      if (replies.includes(undefined) || voterCount + refusals.size < majority) return undefined
 
-      const reasons = replies.flatMap((reply, index) => {
-        const text = reply?.is === 'failed' ? reply.error.message : reply?.answer.reason
-        return text === undefined ? [] : `node ${index}: ${text}`
-      })
+      const reasons = replies.flatMap((reply, index) =>
+        reply?.is === 'failed' ? `node ${index}: ${refusals.get(index) ?? reply.error.message}` : [],
+      )
       return { reason: `a lock needs ${majority} of ${nodes.length} nodes; ${reasons.join('; ')}` }
     },
   })
