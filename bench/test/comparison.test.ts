@@ -100,7 +100,9 @@ describe('rendering results', () => {
   })
 
   it('the summary counts the caches that keep a stale value in Redis, and credits one that avoids it in memory', () => {
-    expect(summarize(renderPage())).toMatch(/1 of the 2 other caches .* in Redis\. c avoids that .* in memory\.$/)
+    expect(summarize(renderPage())).toMatch(
+      /1 of the 2 other caches .* in Redis\. One of them, c, avoids that .* in memory\.$/,
+    )
   })
 
   it('the summary does not credit a cache that keeps a stale value in memory in any run', () => {
