@@ -74,6 +74,8 @@ export function parseResultCodeBatch(row: Row | undefined, batchSize: number, wa
 }
 
 /** For `withdraw` and `revoke`. */
+export const NOT_HELD: LeaseReply = { ...SUCCESS, code: RESULT_CODE.notHeld }
+
 export function parseUnbatchedReply(row: Row | undefined): LeaseReply {
   const [code, wakeHex] = toText(row?.answers).split(',')
   return parseCodeAndWake(code, wakeHex)
