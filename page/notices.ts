@@ -45,7 +45,10 @@ export function describeResult(action: Action, isDone: boolean, key: string, hol
     free: [`Took ${key} away from ${holder}.`, holderChanged],
     // These three need no success message, because key-page.tsx shows a notice for as long as the run is pending.
     runNow: ['', `No run was added, because another run of ${key} was requested in the meantime.`],
-    backfill: ['', `No run was added, because that run of ${key} has been made up for, or another run is pending.`],
+    backfill: [
+      '',
+      `No run was added, because that run of ${key} has started or has a new date, or another run is pending.`,
+    ],
     retry: [
       '',
       `No retry was added, because that run of ${key} has been repeated or has left the history, or another run is pending.`,

@@ -38,10 +38,15 @@ export function hasNewManualRun(runs: readonly RunStatus[], target: string): boo
   return run !== undefined && identifyRun(run) !== target
 }
 
-/** The date that `target` names, unless it lies ahead or its single run has started since. */
-export function findDateToBackfill(runs: readonly RunStatus[], target: string, nowMs: number): number | undefined {
+/** The date that `target` names, provided that it is still the schedule's, has passed, and has had no run. */
+export function findDateToBackfill(
+  schedule: ScheduleStatus | undefined,
+  target: string,
+  nowMs: number,
+): number | undefined {
   const dateMs = Number(target)
-  return dateMs <= nowMs && findRunsOfDate(runs, dateMs).length === 0 ? dateMs : undefined
+  if (schedule?.dateMs !== dateMs || dateMs > nowMs) return undefined
+  return findRunsOfDate(schedule.runs, dateMs).length === 0 ? dateMs : undefined
 }
 
 const findLatestManualRun = (runs: readonly RunStatus[]): RunStatus | undefined =>

@@ -165,3 +165,20 @@ it('after Forget, the problems of the job are gone without waiting for the next 
   expect((await clock.advanceUntil(fetchKeyView(ui, 'report'))).row.problems).toEqual([])
   expect((await clock.advanceUntil(fetchListView(ui))).problems).toEqual([])
 })
+
+it.each([
+  { deploy: 'kept its date', delayMs: 0, isDone: true },
+  { deploy: 'moved its date', delayMs: 30 * 86_400_000, isDone: false },
+])('Run now for a dropped single run returns $isDone after a deploy that $deploy', async ({ delayMs, isDone }) => {
+  const { clock, startClient, seeButton } = await createFailingJob()
+  const dateMs = clock.wallMs() - 86_400_000
+  const dropped = startClient('old').schedule('sale', new Date(dateMs), () => {})
+  await clock.advance(PICKUP_MS)
+  const backfill = await seeButton('backfill', 'sale')
+
+  await clock.advanceUntil(dropped.stop())
+  startClient('new').schedule('sale', new Date(dateMs + delayMs), () => {})
+  await clock.advance(PICKUP_MS)
+
+  expect(await backfill()).toBe(isDone)
+})

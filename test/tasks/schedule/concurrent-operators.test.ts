@@ -5,6 +5,7 @@ import { createLeases, type LeaseStore } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { CONTROL_POLL_MS } from '../../../src/tasks/schedule/control.js'
 import { VirtualClock } from '../../../src/testing/index.js'
+import { untilAborted } from '../cluster.js'
 
 const GRACE_AND_MORE_MS = 90_000
 
@@ -154,4 +155,18 @@ it("a retry is not requested again if a worker completes a colleague's request f
 
   expect(await clock.advanceUntil(slowRequest)).toBe(false)
   expect(await readControl()).not.toHaveProperty('requestedAt')
+})
+
+it('the slower of two calls of forget spares partitions that have taken over the name', async () => {
+  const { clock, store, task, first, second, connect } = await createFixture()
+  await clock.advanceUntil(task.stop())
+  const faster = first.forget('report')
+  await clock.advance(5_900)
+  const slower = outcomeOf(second.forget('report'))
+
+  await clock.advanceUntil(faster)
+  connect('successor').partition('report', { count: 2 }, untilAborted)
+  await clock.advanceUntil(slower)
+
+  expect(await store.inspect('report#plan')).toMatchObject({ state: 'held' })
 })
