@@ -99,8 +99,8 @@ describe.each([
     ["the application's own 409", new ConflictException()],
   ])('does not charge again after %s', async (_title, error) => {
     charge.mockRejectedValueOnce(error)
-    await pay()
 
+    expect(await pay()).toMatchObject([500, {}])
     expect(await pay()).toMatchObject([500, {}])
     expect(charge).toHaveBeenCalledTimes(1)
   })

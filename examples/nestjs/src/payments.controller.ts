@@ -33,7 +33,10 @@ export class PaymentsController {
     if (!clientKey) throw new BadRequestException({ code: 'KEY_MISSING' })
     const key = keyOf('payment', user, fingerprintOf(clientKey)) // the hash limits the key's length
     return once(this.holdfast.records, { key, fingerprint: fingerprintOf({ cents }) }, async () => {
-      const { id } = await this.provider.charge(cents, key)
+      const { id } = await this.provider.charge(cents, key).catch((cause) => {
+        // Otherwise, Nest sends the SDK's 4xx to a client that may have been charged.
+        throw new Error('the charge failed', { cause })
+      })
       return { id, cents }
     })
   }
