@@ -102,7 +102,7 @@ class LocalQueue implements LeaseQueue, WaitListOwner {
   add(waiter: Waiter): void {
     // `knownRefusal` also removes leases whose deadline has passed, so it must run before `#mayAskStore` counts them.
     const refusal = this.knownRefusal(waiter)
-    if (refusal?.is === 'held') waiter.callbacks.onHeld?.(refusal.holder)
+    if (refusal?.is === 'held') waiter.callbacks.onBlockedBy?.(refusal.holder)
 
     if (!this.#waitList?.size && this.#mayAskStore(waiter, this.#leases)) void this.#runAcquireLoop(waiter)
     else if (refusal !== undefined && waiter.settings.waitMs === 0) waiter.refuse(refusal)

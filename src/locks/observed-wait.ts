@@ -11,7 +11,7 @@ export function withWaitTelemetry(
 ): WaiterCallbacks {
   return {
     ...callbacks,
-    onHeld: (holder) => wait.heldBy(holder),
+    onBlockedBy: (holder) => wait.heldBy(holder),
     resolve(result) {
       if (!isKeyHeldResult(result)) wait.granted(result)
       // A single refused attempt, as in `tryAcquire`, is left out of the wait metrics.

@@ -135,13 +135,15 @@ export const TASK_OPTION_NAMES = [
 ] as const
 
 /**
+ * The options that a call accepts, and `createLeases` as defaults. One for calls alone belongs in `CALL_OPTION_NAMES`.
+ *
  * `tryAcquire` accepts `waitMs` and `retry` but ignores them, so that an application can pass the same options object
  * to `acquire` and to `tryAcquire`.
  */
-const LEASE_OPTION_NAMES = [...TASK_OPTION_NAMES, 'waitMs', 'signal', 'retry'] as const
+const SHARED_OPTION_NAMES = [...TASK_OPTION_NAMES, 'waitMs', 'signal', 'retry'] as const
 
 /** `limit` is not a client option: as a default, it would silently turn every lock into a semaphore. */
-export const CALL_OPTION_NAMES = [...LEASE_OPTION_NAMES, 'limit'] as const
+export const CALL_OPTION_NAMES = [...SHARED_OPTION_NAMES, 'limit'] as const
 
 export const CLIENT_OPTION_NAMES = [
   'store',
@@ -155,7 +157,7 @@ export const CLIENT_OPTION_NAMES = [
   'closeStore',
   'clock',
   'random',
-  ...LEASE_OPTION_NAMES,
+  ...SHARED_OPTION_NAMES,
 ] as const
 
 // Defaults and checks

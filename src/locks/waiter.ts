@@ -35,7 +35,8 @@ export interface WaiterCallbacks {
   reject(error: unknown): void
   /** Callers of `coalesce` share one run of the work, so `maxLocalWaiters` does not count them. */
   readonly isCoalesced?: boolean
-  onHeld?(holder: string): void
+  /** For telemetry: names the holder for whom the caller waits. It can be called more than once. */
+  onBlockedBy?(holder: string): void
 }
 
 export class Waiter {
@@ -110,7 +111,7 @@ export class Waiter {
     this.#hasEmittedWaiting = true
 
     const { holder, remainingMs } = refusal
-    this.callbacks.onHeld?.(holder)
+    this.callbacks.onBlockedBy?.(holder)
     this.#context.events.emit({ type: 'waiting', key: this.#key, holder, remainingMs })
   }
 
