@@ -355,7 +355,7 @@ it('failure events are counted from 0, with or without a warning, but an intende
 
 it('the troubles metric counts every documented event type, except the five that report no failure', () => {
   // The types are in the first column of a table on each page.
-  const documentedTypes = ['events', 'cache'].flatMap((page) => {
+  const documentedTypes = ['errors', 'cache'].flatMap((page) => {
     const text = readFileSync(new URL(`../../docs/reference/${page}.md`, import.meta.url), 'utf8')
     const [table = ''] = text.slice(text.indexOf('| `type` |')).split('\n\n')
     return table
