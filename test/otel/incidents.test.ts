@@ -494,10 +494,10 @@ const INCIDENTS: Incident[] = [
     webUiWaitMs: 10_000,
   },
   {
-    title: 'a store that refuses locks while the application is idle',
+    title: 'a store that refuses locks while a schedule waits for its next run',
     async play(fleet) {
       fleet.store = { ...fleet.network, findRefusal: async () => 'it is full' }
-      fleet.launch(() => {})
+      fleet.launch((leases) => leases.schedule('report', '0 0 1 7 *', () => {}))
       await fleet.runMinutes(5)
     },
     problems: ['Store down'],

@@ -373,7 +373,7 @@ it('the troubles metric counts every documented event type, except the five that
   ])
 })
 
-it('store.up is 0 while calls fail, also for an idle client, and returns to 1 when the store responds', async () => {
+it('store.up is 0 while calls fail, and returns to 1 when the store responds', async () => {
   const clock = new VirtualClock()
   const store = faultyStore(memoryStore({ clock }), { clock })
   const leases = createLeases({ store, clock })
@@ -385,23 +385,48 @@ it('store.up is 0 while calls fail, also for an idle client, and returns to 1 wh
   await callStore()
   expect(await readStoreUp()).toBe(0)
 
-  // Each collection probes the store, and the next one has the result.
-  const readAfterProbe = async () => {
-    await clock.advance(300_000)
-    await readStoreUp()
-    await clock.advance(1)
-    return readStoreUp()
-  }
-  expect(await readAfterProbe()).toBe(0)
-
   store.heal()
-  expect(await readAfterProbe()).toBe(1)
+  await callStore()
+  expect(await readStoreUp()).toBe(1)
 
   // The background reads of a schedule count too.
   store.always('any', { dropBefore: 'error' })
   leases.schedule('nightly', 86_400_000, () => {})
   await clock.advance(1_000)
   expect(await readStoreUp()).toBe(0)
+
+  await clock.advanceUntil(leases.close())
+})
+
+it('a collection probes the store only while the client keeps the process alive anyway', async () => {
+  const clock = new VirtualClock()
+  const findRefusal = vi.fn(async () => 'it is full')
+  const store = faultyStore({ ...memoryStore({ clock }), name: 'refusing', findRefusal }, { clock })
+  const leases = createLeases({ store, clock })
+  const readStoreUp = async () => (await readMetrics(undefined))[`store.up ${store.name}`]
+  // A collection starts a probe, and the next one has the result.
+  const readAfterProbe = async () => {
+    await clock.advance(5_000)
+    await readStoreUp()
+    await clock.advance(1)
+    return readStoreUp()
+  }
+  expect(await readAfterProbe()).toBe(1)
+  expect(findRefusal).not.toHaveBeenCalled()
+
+  const lease = await clock.advanceUntil(leases.acquire('mailbox'))
+  expect(await readAfterProbe()).toBe(0)
+
+  await clock.advanceUntil(lease.release())
+  findRefusal.mockClear()
+  expect(await readAfterProbe()).toBe(1)
+
+  // A script whose last call has failed must exit too.
+  store.always('any', { dropBefore: 'error' })
+  await clock.advanceUntil(leases.inspect('mailbox').catch(() => {}))
+  store.heal()
+  expect(await readAfterProbe()).toBe(0)
+  expect(findRefusal).not.toHaveBeenCalled()
 
   await clock.advanceUntil(leases.close())
 })

@@ -1,6 +1,6 @@
-// Makes the metric `store.up` 0 while the store could not grant a lock. The client's own calls do not show that: its
-// reads succeed on a read-only server, and an idle client makes none. A collection must never wait for the store, so
-// it reports the previous probe, and starts the next.
+// Makes the metric `store.up` 0 while the store could not grant a lock. The client's own calls may not show that: the
+// reads of a schedule succeed on a read-only server. A collection must never wait for the store, so it reports the
+// previous probe, and starts the next.
 
 import { type MetricReading, type MetricSource, runUntraced, type StoreReading } from '../../core/telemetry.js'
 import type { LocksContext } from '../../locks/context.js'
@@ -23,8 +23,13 @@ export class StoreMetricsReader implements MetricSource {
   }
 
   storeReading(): StoreReading | undefined {
-    const { closing, store, timeline } = this.#context
-    if (closing) return undefined
+    const { alarms, closing, store, timeline } = this.#context
+    // A probe opens a connection, or keeps one from idling out, so it would keep a finished script from exiting.
+    if (closing || !alarms.keepsProcessAlive) {
+      this.#isUp = true
+      return undefined
+    }
+
     if (timeline.now() >= this.#nextProbeAtMs) void runUntraced(() => this.#probe())
     return { name: store.name, isUp: this.#isUp }
   }
