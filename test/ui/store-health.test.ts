@@ -86,6 +86,15 @@ it('a browser may show a large store as current for only ten seconds after the l
   expect(polledMs + freshForMs - nowMs).toBe(10_000)
 })
 
+it('findProblems waits for the probe of a slow store', async () => {
+  const { clock, store } = createUiFixture()
+  const findRefusal = () => sleep(clock, 30_000).then(() => undefined)
+
+  const problems = findProblems(createLeases({ store: { ...store, findRefusal }, clock }))
+
+  expect(await clock.advanceUntil(problems)).toEqual([])
+})
+
 it('"Store down" does not say that a read may have been applied', async () => {
   const message =
     'no response; whether it was applied is unknown; an earlier attempt on a lost connection may have been applied'

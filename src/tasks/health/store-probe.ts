@@ -11,9 +11,15 @@ import { rethrowUnlessDenied } from '../schedule/control.js'
 import { stripUnsentReadPrefix } from './format.js'
 
 export const PROBE_KEY = 'holdfast-probe'
-/** With `PROBE_LATE_MS`, 5 s in all. A store may use the rest to find out why a test write has timed out. */
-const PROBE_TIMEOUT_MS = 3_000
-const PROBE_LATE_MS = 2_000
+/** The limit of a test write. A store may use the rest of the probe's time to find out why that write has timed out. */
+const WRITE_TIMEOUT_MS = 3_000
+
+interface ProbeOptions {
+  /** A login may be limited to the keys that begin with this prefix. */
+  readonly keyPrefix?: string | undefined
+  readonly keepAlive?: boolean
+  readonly timeoutMs?: number
+}
 
 /** The drivers add this to the error of any call, although monitoring applies nothing. */
 const UNKNOWN_OUTCOME_NOTE = /; (whether it was applied is unknown|an earlier attempt [a-z ]+ may have been applied)/g
@@ -21,13 +27,10 @@ const UNKNOWN_OUTCOME_NOTE = /; (whether it was applied is unknown|an earlier at
 export const describeStoreError = (error: unknown): string =>
   stripUnsentReadPrefix(hidePasswords(describeCauses(error))).replace(UNKNOWN_OUTCOME_NOTE, '')
 
-/**
- * Resolves with the reason if the store answers but refuses locks, and rejects if it does not answer. A login may be
- * limited to the keys that begin with `keyPrefix`.
- */
+/** Resolves with the reason if the store answers but refuses locks, and rejects if it does not answer. */
 export async function probeStore(
   context: LocksContext,
-  { keyPrefix = '', keepAlive = true }: { readonly keyPrefix?: string | undefined; readonly keepAlive?: boolean } = {},
+  { keyPrefix = '', keepAlive = true, timeoutMs = 5_000 }: ProbeOptions = {},
 ): Promise<string | undefined> {
   const { alarms, timeline, store, prefix } = context
   const key = keyPrefix + PROBE_KEY
@@ -39,7 +42,7 @@ export async function probeStore(
 
   // The client's own caller would take the answer for the end of an outage, although its writes still fail.
   const caller = new StoreCaller(alarms, timeline)
-  const options = { lateMs: PROBE_LATE_MS, awaitsLate: true, keepAlive }
-  const reason = await caller.run('a health check', PROBE_TIMEOUT_MS, send, options)
+  const options = { lateMs: timeoutMs - WRITE_TIMEOUT_MS, awaitsLate: true, keepAlive }
+  const reason = await caller.run('a health check', WRITE_TIMEOUT_MS, send, options)
   return reason === undefined ? undefined : hidePasswords(reason)
 }
