@@ -76,7 +76,8 @@ export class HealthReader {
   /** Like `read`, and also finds out whether the store would grant a lock. */
   async readAndProbe(options: HealthReadOptions = {}): Promise<HealthSnapshot> {
     const snapshot = await this.read(options)
-    return { ...snapshot, refusal: await probeStore(this.#context, { keyPrefix: options.prefix }) }
+    const refusal = await probeStore(this.#context, { keyPrefix: options.prefix, timeoutMs: LIST_TIMEOUT_MS })
+    return { ...snapshot, refusal }
   }
 
   /**
