@@ -1,9 +1,16 @@
 // @module-tag servers
 // Monitoring reports a real Postgres or MySQL that answers reads but refuses locks.
+import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { mysqlStore } from '../../../src/stores/mysql/index.js'
+import { type PostgresClient, postgresStore } from '../../../src/stores/postgres/index.js'
+import { tcpProxy } from '../../../src/testing/proxy.js'
 import { MysqlServer } from '../../servers/mysql.js'
-import { canStartStandby, PostgresServer } from '../../servers/postgres.js'
-import { canLock, expectReported, openMonitor } from './refusing-store.js'
+import { canStartStandby, PgBouncer, PostgresServer } from '../../servers/postgres.js'
+import { clientKinds } from '../../stores/postgres/clients.js'
+import { canLock, EVENTUALLY, expectReported, openMonitor } from './refusing-store.js'
+
+const PATIENT_CALL = { timeoutMs: 60_000 }
 
 describe('Postgres', () => {
   let server: PostgresServer
@@ -87,6 +94,90 @@ describe('Postgres', () => {
     await monitor.expectHealthy()
     await configure("synchronous_standby_names = ''")
   })
+
+  describe('with a standby', { skip: !canStartStandby }, () => {
+    let standby: PostgresServer
+    beforeAll(async () => {
+      standby = await PostgresServer.start({ standbyOf: { primary: server, name: 'Second' } })
+    })
+    afterAll(() => standby.stop())
+
+    const readSessionIds = async () => {
+      const sql = "select pid from pg_stat_activity where wait_event = 'advisory'"
+      return (await standby.sql<{ pid: number }>(sql)).map(({ pid }) => pid)
+    }
+    const countSessions = async (ids: number[]) =>
+      (await standby.sql('select from pg_stat_activity where pid = any($1)', [ids])).length
+
+    /** Each query waits for a lock until all of them have a session. */
+    async function openSessions(client: PostgresClient, count: number): Promise<number[]> {
+      const blocker = new pg.Client(standby.url)
+      await blocker.connect()
+      await blocker.query('select pg_advisory_lock(1)')
+      const sql = 'select pg_advisory_xact_lock_shared(1)'
+      const queries = Promise.all(
+        Array.from({ length: count }, () => ('unsafe' in client ? client.unsafe(sql) : client.query(sql))),
+      )
+      await expect.poll(readSessionIds, EVENTUALLY).toHaveLength(count)
+      const ids = await readSessionIds()
+      await blocker.end()
+      await queries
+      return ids
+    }
+
+    it('a connected standby counts only if synchronous_standby_names lists it', async () => {
+      onTestFinished(() => configure("synchronous_standby_names = ''"))
+      const monitor = await openMonitor(urlOf('reader'))
+
+      for (const [unlisted, listed] of [
+        ['absent', 'absent, SECOND'],
+        ['FIRST 1 (absent, second_2)', 'FIRST 1 (absent,"second")'],
+        ['"absent, second"', '*'],
+      ]) {
+        await configure(`synchronous_standby_names = '${unlisted}'`)
+        await monitor.expectRefusal(/synchronous standby/)
+        await configure(`synchronous_standby_names = '${listed}'`)
+        await monitor.expectHealthy()
+      }
+    })
+
+    describe.each(clientKinds)('$name', ({ open }) => {
+      function openStore(url: string) {
+        const { client, close } = open(url, 4)
+        // In a stall, pg would close idle connections by itself.
+        if (client instanceof pg.Pool) client.options.idleTimeoutMillis = 0
+        onTestFinished(async () => void (await close()))
+        const store = postgresStore(client, { listen: false })
+        return { client, probe: () => store.findRefusal?.('key', PATIENT_CALL) }
+      }
+
+      it("the probe ends none of a pooler's sessions", async () => {
+        const bouncer = await PgBouncer.start(standby)
+        onTestFinished(() => bouncer.stop())
+        const { client, probe } = openStore(bouncer.url)
+        const sessionIds = await openSessions(client, 4)
+
+        expect(await probe()).toMatch(/is a standby/)
+
+        expect(await countSessions(sessionIds)).toBe(4)
+      })
+
+      it('a probe closes at most one connection, and repeated probes reach the new primary', async () => {
+        const proxyTarget = { port: standby.port }
+        const proxy = await tcpProxy(proxyTarget)
+        onTestFinished(() => proxy.close())
+        const { client, probe } = openStore(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`)
+        const sessionIds = await openSessions(client, 4)
+
+        expect(await probe()).toMatch(/is a standby/)
+        expect(await countSessions(sessionIds)).toBeGreaterThanOrEqual(3)
+
+        proxyTarget.port = server.port
+        for (let count = 0; count < 3; count++) await probe()
+        expect(await probe()).toBeUndefined()
+      })
+    })
+  })
 })
 
 describe('MySQL', () => {
@@ -113,6 +204,33 @@ describe('MySQL', () => {
       enter: () => run('SET GLOBAL read_only = ON'),
       leave: () => run('SET GLOBAL read_only = OFF'),
     })
+  })
+
+  it("a probe of a read-only server closes only one of the pool's connections", async () => {
+    await run('SET GLOBAL read_only = ON')
+    onTestFinished(() => run('SET GLOBAL read_only = OFF'))
+    const pool = server.pool({ connectionLimit: 4 })
+    onTestFinished(() => pool.end())
+    const readConnectionIds = async () => {
+      const connections = await Promise.all(Array.from({ length: 4 }, () => pool.getConnection()))
+      for (const connection of connections) connection.release()
+      return connections.map(({ threadId }) => threadId)
+    }
+    const idsBefore = await readConnectionIds()
+
+    expect(await mysqlStore(pool).findRefusal?.('key', PATIENT_CALL)).toMatch(/read-only/)
+
+    expect((await readConnectionIds()).filter((id) => idsBefore.includes(id))).toHaveLength(3)
+  })
+
+  it('a user with only SELECT is told to grant EXECUTE, and no write access', async () => {
+    await run("CREATE USER viewer@'%'", "GRANT SELECT ON test.* TO viewer@'%'")
+    const pool = server.pool({ user: 'viewer' })
+    onTestFinished(() => pool.end())
+
+    await expect(mysqlStore(pool).inspect('key', PATIENT_CALL)).rejects.toThrow(
+      /grant SELECT and EXECUTE on the database \(/,
+    )
   })
 
   // A connection keeps the values with which it was opened.

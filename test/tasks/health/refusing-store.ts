@@ -5,7 +5,7 @@ import { createLeases } from '../../../src/index.js'
 import { findProblems } from '../../../src/ui/index.js'
 
 /** A stall of the machine can make any probe time out, so the tests wait for the state that lasts. */
-const EVENTUALLY = { timeout: 90_000, interval: 100 }
+export const EVENTUALLY = { timeout: 90_000, interval: 100 }
 
 export type Monitor = Awaited<ReturnType<typeof openMonitor>>
 

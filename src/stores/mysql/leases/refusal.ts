@@ -32,14 +32,19 @@ function buildRefusalSql(version: string): string {
 export async function findRefusal(driver: MysqlDriver, call: SqlCall): Promise<string | undefined> {
   const sql = buildRefusalSql(await driver.getServerVersion(call.timeoutMs))
 
-  // The error makes the driver ask again on a new connection, in case this one is older than a failover.
-  const throwIfRefusing = async ({ query }: Executor): Promise<undefined> => {
+  const ask = async ({ query }: Executor): Promise<string | undefined> => {
     const [[name] = []] = (await query(sql)).rows
-    const reason: string | undefined = MYSQL_REFUSALS[toText(name) as keyof typeof MYSQL_REFUSALS]
+    return MYSQL_REFUSALS[toText(name) as keyof typeof MYSQL_REFUSALS]
+  }
+
+  // The connection may be older than a failover, and the error makes the driver destroy it. The pool may be the
+  // application's, so a probe replaces only one connection.
+  const throwIfRefusing = async (connection: Executor): Promise<undefined> => {
+    const reason = await ask(connection)
     if (reason !== undefined) throw new RefusingServerError(reason)
   }
   return driver.withConnection(call, throwIfRefusing).catch((error: unknown) => {
-    if (error instanceof RefusingServerError) return error.message
+    if (error instanceof RefusingServerError) return driver.withConnection(call, ask)
     throw error
   })
 }

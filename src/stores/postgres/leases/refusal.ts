@@ -1,9 +1,7 @@
 // Finds out why a Postgres that answers reads would refuse a lock, with one query that any role may run.
-import type { Clock } from '../../../core/clock.js'
 import { DEFAULT_TIMEOUT_MS, type SqlCall } from '../../shared/sql/driver.js'
 import { NO_PRIMARY_KEY_ADVICE } from '../../shared/sql/schema.js'
 import type { PostgresDriver } from '../driver/driver.js'
-import { probeAndEvictStandbys, READ_ONLY_EVICTION_AGE_MS } from '../driver/failover.js'
 import { ALLOW_WRITES_ADVICE } from '../driver/failure.js'
 import type { StoreNames } from '../driver/names.js'
 import { leaseTableNames } from './schema.js'
@@ -26,7 +24,8 @@ type Refusal = keyof typeof POSTGRES_REFUSALS
  * - It is often on for a role that only monitors. For a role that may not update leases, it therefore counts only if it
  *   is on for the database or the server, and no role is exempt.
  *
- * `synchronous_standby_names` has forms such as `a, b`, which needs one standby, and `ANY 2 (a, b, c)`.
+ * `synchronous_standby_names` has forms such as `a, b`, which needs one standby, and `ANY 2 (a, b, c)`. Only a role
+ * with `pg_monitor` sees a standby's `sync_state`, so the names are compared, as the server does it.
  */
 const REFUSAL_SQL = `with defaults as materialized (
   select setrole as role, setdatabase as database, split_part(config, '=', 2)::boolean as is_on
@@ -35,6 +34,11 @@ const REFUSAL_SQL = `with defaults as materialized (
     and setdatabase in (0, (select oid from pg_database where datname = current_database()))
 ), session as not materialized (
   select setting = 'on' as is_on, source from pg_settings where name = 'default_transaction_read_only'
+), standby_names as not materialized (
+  select coalesce(replace(parts[1], '""', '"'), parts[2]) as name
+  from regexp_matches(
+    regexp_replace(lower(current_setting('synchronous_standby_names')), '^ *(first|any)? *[0-9]+ *[(]', ''),
+    '"((?:[^"]|"")*)"|([^[:space:],)"]+)', 'g') parts
 )
 select case
   when pg_is_in_recovery() then 'standby'
@@ -57,7 +61,10 @@ select case
   when case
     when current_setting('synchronous_standby_names') = '' or current_setting('synchronous_commit') in ('off', 'local')
       then false
-    else (select count(*) from pg_stat_replication) < coalesce(
+    else (
+      select count(*) from pg_stat_replication
+      where exists (select from standby_names where name in ('*', lower(application_name)))
+    ) < coalesce(
       substring(lower(current_setting('synchronous_standby_names')) from '^ *(?:first|any)? *([0-9]+) *[(]')::int, 1)
     end then 'unconfirmed'
   else '' end as refusal`
@@ -65,7 +72,6 @@ select case
 export async function findRefusal(
   driver: PostgresDriver,
   names: StoreNames,
-  clock: Clock,
   call: SqlCall,
 ): Promise<string | undefined> {
   const statement = { text: REFUSAL_SQL, values: [names.leases, JSON.stringify(leaseTableNames(names))] }
@@ -81,11 +87,12 @@ export async function findRefusal(
 
   let refusal = await ask()
   if (refusal === 'standby' || refusal === 'readOnly') {
-    // The pool's connections may be older than a failover, and a process that never writes would keep them forever.
-    const nowMs = clock.monoMs()
-    await probeAndEvictStandbys(driver.adapter, clock, {
-      sinceMonoMs: nowMs - READ_ONLY_EVICTION_AGE_MS,
-      deadlineMonoMs: nowMs + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS),
+    // The connection may be older than a failover, and a process that never writes would keep it forever. The pool may be
+    // the application's, so a probe replaces only one connection.
+    await driver.adapter.discardConnection({
+      ...call,
+      timeoutMs: call.timeoutMs ?? DEFAULT_TIMEOUT_MS,
+      isolated: false,
     })
     refusal = await ask()
   }
