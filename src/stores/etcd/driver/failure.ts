@@ -174,6 +174,9 @@ export function connectionError(error: unknown, label: string, endpoint: string)
 export const isEtcdLeaseNotFound = (error: unknown): boolean =>
   error instanceof EtcdError && error.serverMessage.includes('requested lease not found')
 
+export const isPermissionDenied = (error: unknown): boolean =>
+  error instanceof EtcdError && error.serverMessage.includes('permission denied')
+
 export const isOutOfSpace = (error: unknown): boolean =>
   error instanceof EtcdError && error.serverMessage.includes('database space exceeded')
 

@@ -94,6 +94,8 @@ export function isAuthFailure(error: unknown): boolean {
   )
 }
 
+export const isForbidden = (error: unknown): boolean => parseErrorResponse(error)?.code === 403
+
 export const isNotFound = (error: unknown): boolean => parseErrorResponse(error)?.code === 404
 
 /** Returns the delay that a 429 asks for, or undefined for other errors. A 429 means that nothing was applied. */

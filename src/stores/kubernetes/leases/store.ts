@@ -17,6 +17,7 @@ import { createVersionedStore } from '../../shared/versioned/store.js'
 import type { KubernetesLeases, KubernetesWatch } from '../driver/client.js'
 import { createKubernetesBackend } from './backend.js'
 import { checkNamespace } from './names.js'
+import { findRefusal } from './refusal.js'
 import { SharedWatch } from './watch.js'
 
 /** Options of `kubernetesStore`. */
@@ -100,5 +101,5 @@ export function kubernetesStore(api: KubernetesLeases, options: KubernetesStoreO
     clock,
     random,
   })
-  return { ...store, timeMs: backend.timeMs }
+  return { ...store, timeMs: backend.timeMs, findRefusal: (key, call) => findRefusal(backend, key, call) }
 }
