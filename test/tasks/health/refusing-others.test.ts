@@ -1,14 +1,21 @@
 // @module-tag servers
-// Monitoring reports a real MongoDB, etcd, NATS or SQLite that answers reads but refuses locks.
+// Monitoring reports a real MongoDB, etcd, NATS or SQLite that answers reads but refuses locks. Kubernetes is simulated.
 import fs, { statSync } from 'node:fs'
 import { jetstreamManager } from '@nats-io/jetstream'
+import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { expect, it, onTestFinished, vi } from 'vitest'
+import { LocksContext } from '../../../src/locks/context.js'
+import { etcdStore } from '../../../src/stores/etcd/index.js'
+import { kubernetesStore } from '../../../src/stores/kubernetes/index.js'
+import { natsStore } from '../../../src/stores/nats/index.js'
+import { probeStore } from '../../../src/tasks/health/store-probe.js'
 import { createWorkspace } from '../../cli/harness.js'
 import { EtcdServer, enableAuthAndLogIn, etcdctl } from '../../servers/etcd.js'
 import { MongodbServer, waitForPrimary } from '../../servers/mongodb.js'
 import { NatsServer } from '../../servers/nats.js'
+import { createVirtualApi } from '../../stores/kubernetes/virtual-api.js'
 import { canLock, expectReported, openMonitor } from './refusing-store.js'
 
 it('MongoDB: a secondary and a primary without a writing majority are reported, and the probe writes nothing', async () => {
@@ -88,6 +95,52 @@ it('etcd: the alarm NOSPACE is reported, also to a user who may only read', asyn
 
   await setAlarm('ACTIVATE', rootHeaders)
   await reader.expectRefusal(/NOSPACE/)
+})
+
+it('etcd: the probe fails with a wrong password, but not for a user who may not read its key', async () => {
+  const server = await EtcdServer.start()
+  onTestFinished(() => server.stop())
+  await etcdctl(server.url, 'user', 'add', 'stranger:p')
+  await enableAuthAndLogIn(server.url)
+  const probeWith = (password: string) => {
+    const store = etcdStore({ endpoints: [server.url], user: 'stranger', password })
+    onTestFinished(() => store.close())
+    return store.findRefusal?.('key', { timeoutMs: 60_000 })
+  }
+
+  await expect(probeWith('wrong')).rejects.toThrow(/password is missing or wrong/)
+  expect(await probeWith('p')).toBeUndefined()
+})
+
+it('Kubernetes: the probe fails for as long as the credentials are rejected, but not for a limited Role', async () => {
+  const { clock, api, forcedError } = createVirtualApi()
+  const context = new LocksContext({ store: kubernetesStore(api, { namespace: 'default', clock }), clock })
+  const probe = () => clock.advanceUntil(probeStore(context))
+
+  forcedError.code = 401
+  await expect(probe()).rejects.toThrow(/rejected the credentials/)
+  await clock.advance(60_000) // The error is now permanent.
+  await expect(probe()).rejects.toThrow(/rejected the credentials/)
+
+  forcedError.code = 403
+  expect(await probe()).toBeUndefined()
+})
+
+it('NATS: a bucket without room for another of its long keys is reported', async () => {
+  const server = await NatsServer.start()
+  onTestFinished(() => server.stop())
+  const connection = await connect({ servers: server.url })
+  onTestFinished(() => connection.close())
+  const store = natsStore(await new Kvm(connection).create('leases'))
+  await store.acquire({ key: 'k'.repeat(300), claim: 'claim', holder: 'test', ttlMs: 600_000 })
+  const { streams } = await jetstreamManager(connection)
+  const entryBytes = (await streams.info('KV_leases')).state.bytes
+
+  await streams.update('KV_leases', { max_bytes: 3 * entryBytes })
+  expect(await store.findRefusal?.('key')).toBeUndefined()
+
+  await streams.update('KV_leases', { max_bytes: 2 * entryBytes - 100 })
+  expect(await store.findRefusal?.('key')).toMatch(/max_bytes/)
 })
 
 it('NATS: a bucket that is full, unsafe or sealed is reported', async () => {

@@ -1,6 +1,6 @@
 // @module-tag servers
 // Monitoring reports a real Redis, Cluster or quorum that answers reads but refuses locks.
-import { mkdirSync, rmSync } from 'node:fs'
+import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { createWorkspace } from '../../cli/harness.js'
@@ -49,24 +49,21 @@ it('a Redis that has become a replica is reported, also to a user who may only r
   })
 })
 
-it('a Redis that cannot save is reported', async () => {
-  const { port, folder, url, configure } = await startRedis()
+it('a Redis that cannot save is reported while that stops writes, also to a user who may only read', async () => {
+  const { port, folder, url, readerUrl, configure } = await startRedis()
   // A snapshot cannot replace a directory.
   const obstacle = join(folder, 'dump.rdb')
 
   await expectReported({
     url,
-    monitors: [await openMonitor(url)],
+    monitors: [await openMonitor(url), await openMonitor(readerUrl)],
     cause: /cannot save/,
     async enter() {
       mkdirSync(obstacle)
       await configure('save', '3600 1')
       await redisCli(port, 'bgsave')
     },
-    async leave() {
-      rmSync(obstacle, { recursive: true })
-      await redisCli(port, 'save')
-    },
+    leave: () => configure('stop-writes-on-bgsave-error', 'no'),
   })
 })
 

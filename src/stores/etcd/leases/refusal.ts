@@ -1,6 +1,6 @@
 // Finds out why an etcd that answers reads would refuse a lock: it has raised an alarm, such as NOSPACE.
-import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
+import { isPermissionDenied } from '../driver/failure.js'
 import type { Gateway } from '../driver/gateway.js'
 import { toBase64 } from '../driver/wire.js'
 
@@ -28,7 +28,7 @@ export async function findRefusal(
   const deadline = gateway.createDeadline(call)
   const readIfAllowed = <Reply>(path: string, message: object): Promise<Reply | undefined> =>
     gateway.read<Reply>(LABEL, path, message, deadline).catch((error: unknown) => {
-      if (error instanceof StoreError && error.permanent) return undefined
+      if (isPermissionDenied(error)) return undefined
       throw error
     })
 

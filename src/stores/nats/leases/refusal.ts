@@ -3,8 +3,7 @@ import { whyUnsafe } from '../driver/bucket.js'
 import type { NatsKv } from '../driver/client.js'
 import { ADVICE_BY_EXCEEDED_LIMIT, toStoreError } from '../driver/failure.js'
 
-/** No entry of a granted lease is smaller, with its subject and headers. */
-const ENTRY_BYTES_MIN = 200
+const GRANT_EXTRA_BYTES = 200
 
 interface StreamUsage {
   readonly config: { readonly sealed?: boolean; readonly max_bytes?: number; readonly max_msgs?: number }
@@ -20,5 +19,8 @@ export async function findRefusal(kv: NatsKv): Promise<string | undefined> {
   if (unsafeReason !== undefined) return unsafeReason
   if (sealed) return `bucket "${status.bucket}" is sealed, which makes it read-only forever: use a new bucket`
   if (messagesMax > 0 && state.messages >= messagesMax) return ADVICE_BY_EXCEEDED_LIMIT.messages
-  return bytesMax > 0 && state.bytes + ENTRY_BYTES_MIN > bytesMax ? ADVICE_BY_EXCEEDED_LIMIT.bytes : undefined
+
+  // Most entries are of free keys, to which a grant adds its holder and claim.
+  const grantBytes = state.bytes / Math.max(1, state.messages) + GRANT_EXTRA_BYTES
+  return bytesMax > 0 && state.bytes + grantBytes > bytesMax ? ADVICE_BY_EXCEEDED_LIMIT.bytes : undefined
 }

@@ -1,7 +1,7 @@
 // Finds out why a Redis that answers reads would refuse a lock.
 //
 // The server is sent a write that changes nothing, which it rejects for the same reasons as an acquire: it is full, is a
-// replica, cannot save, or has too few replicas. For a user who may not write, INFO shows most of those states.
+// replica, cannot save, or has too few replicas. For a user who may not write, INFO and PING show most of those states.
 import { findUnsafePolicy } from '../driver/eviction.js'
 import { errorCodeOf, toStoreError, unwrapStoreError } from '../driver/failure.js'
 import type { ServerInfo } from '../driver/info.js'
@@ -65,7 +65,8 @@ async function askShard(server: Server, key: string, rules: RefusalRules): Promi
     tryEmptyWrite(server, key),
     server.readInfo(server.driver.cluster ? key : undefined),
   ])
-  const serverRefusal = code === undefined ? undefined : (REFUSAL_BY_CODE[code] ?? findServerRefusal(server, info))
+  const serverRefusal =
+    code === undefined ? undefined : (REFUSAL_BY_CODE[code] ?? (await findServerRefusal(server, key, info)))
   return serverRefusal ?? findOwnRefusal(info, rules)
 }
 
@@ -81,13 +82,23 @@ async function tryEmptyWrite(server: Server, key: string): Promise<string | unde
   }
 }
 
-function findServerRefusal({ driver }: Server, info: ServerInfo): string | undefined {
+/** INFO shows a failed snapshot, but not whether that stops writes. If it does, the server also rejects PING. */
+async function isStoppedBySnapshot({ driver }: Server, key: string, info: ServerInfo): Promise<boolean> {
+  if (info.get('rdb_last_bgsave_status') === 'ok') return false
+  return driver.send(key, ['ping']).then(
+    () => false,
+    (error: unknown) => errorCodeOf(error) === 'MISCONF',
+  )
+}
+
+async function findServerRefusal(server: Server, key: string, info: ServerInfo): Promise<string | undefined> {
+  const { driver } = server
   // A Cluster client may send INFO to a replica.
   if (isReplica(info) && !driver.cluster) {
     driver.replaceClient?.() // After a failover, the address leads to the new primary.
     return REDIS_REFUSALS.replica
   }
-  if (hasFailedToSave(info)) return REDIS_REFUSALS.cannotSave
+  if (hasFailedToSave(info) || (await isStoppedBySnapshot(server, key, info))) return REDIS_REFUSALS.cannotSave
   if (isFull(info)) return REDIS_REFUSALS.full
   // The field exists only if `min-replicas-to-write` is set.
   return info.get('min_slaves_good_slaves') === '0' && !isReplica(info) ? REDIS_REFUSALS.belowMinReplicas : undefined
