@@ -73,9 +73,9 @@ export function parseResultCodeBatch(row: Row | undefined, batchSize: number, wa
   return replies
 }
 
-/** For `withdraw` and `revoke`. */
 export const NOT_HELD: LeaseReply = { ...SUCCESS, code: RESULT_CODE.notHeld }
 
+/** For `withdraw` and `revoke`. */
 export function parseUnbatchedReply(row: Row | undefined): LeaseReply {
   const [code, wakeHex] = toText(row?.answers).split(',')
   return parseCodeAndWake(code, wakeHex)

@@ -1,5 +1,6 @@
 // Finds out why a quorum would refuse a lock although a majority of its nodes answers: too many of them cannot vote.
 import { StoreError } from '../../../core/errors.js'
+import { TOTAL_TIMEOUT_MS_MAX } from '../../../core/hedged-call.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import {
   checkCall,
@@ -15,8 +16,10 @@ export async function findRefusal(quorum: Quorum, key: string, call?: CallOption
   const label = 'a health check'
   checkCall(quorum, call, label)
 
+  // A node that answers later than any acquire would wait cannot vote.
+  const limits = { ...call, lateMs: Math.min(call?.lateMs ?? 0, TOTAL_TIMEOUT_MS_MAX) }
   const refusals = new Map<number, string>()
-  const { reason } = await runRound<void, { readonly reason: string | undefined }>(quorum, call, {
+  const { reason } = await runRound<void, { readonly reason: string | undefined }>(quorum, limits, {
     label,
     async send(store, options, index) {
       if (store.findRefusal === undefined) await store.inspect(key, options)
