@@ -177,7 +177,9 @@ it('SQLite: a write lock that another process keeps is reported, also by doctor,
   const path = workspace.file('leases.db')
   const url = `sqlite:${path}`
   expect(await canLock(url)).toBe(true)
-  const other = new DatabaseSync(path)
+  // Two copies of SQLite in one process do not see each other's locks, so this uses the driver that the CLI prefers.
+  const builtIn = process.getBuiltinModule('node:sqlite' as string) as { DatabaseSync: typeof DatabaseSync } | undefined
+  const other = new (builtIn?.DatabaseSync ?? DatabaseSync)(path)
   onTestFinished(() => other.close())
   const monitor = await openMonitor(url)
 
