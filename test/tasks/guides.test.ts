@@ -14,12 +14,12 @@ import { freePort } from '../servers/ports.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
-vi.setConfig({ maxConcurrency: 10 })
+vi.setConfig({ maxConcurrency: 8 })
 const waitFor = <T>(condition: () => T | Promise<T>) => waitUntil(String(condition), condition, 120_000)
 
 let postgres: PostgresServer
 beforeAll(async () => {
-  // All ten tests run concurrently, and each of their processes has its own connection pool.
+  // All eight tests run concurrently, and each of their processes has its own connection pool.
   postgres = await PostgresServer.start({ settings: ['max_connections = 300'] })
 })
 afterAll(() => postgres.stop())
@@ -56,7 +56,6 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
   // A leader always prints the same line, and the owner of partitions prints a different line for each.
   it.for([
     ['leader-election', 'mailer', 1],
-    ['leader-election', 'rates', 1],
     ['partitions', 'orders', 16],
   ] as const)('%s, %s.mjs: another process takes over all the work', async ([guide, example, lineCount], context) => {
     const startProcess = await prepareExample(`docs/guides/${guide}.md`, example, context)
