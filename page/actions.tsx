@@ -74,7 +74,7 @@ export function Actions({ view: { row, lease, task }, nowMs, onNotice }: Actions
   }
 
   return (
-    // biome-ignore lint/a11y/useSemanticElements: These are no fields of a form.
+    // biome-ignore lint/a11y/useSemanticElements: A fieldset is for the fields of a form, and these are buttons.
     <div class="actions" role="group" aria-label="Actions">
       {schedule?.retryableMs !== undefined &&
         sendButton(`Retry the run scheduled for ${formatTimestamp(schedule.retryableMs, nowMs)}`, forRun('retry'))}
