@@ -105,16 +105,16 @@ await closeHoldfast()
 console.log(...rows.map(({ name }) => name))`
 
 /** Starts the README's job at once, and prints the row that it writes. */
-const README_REPORT_PROGRAM = `
+const README_JOB_PROGRAM = `
 import { closeHoldfast, leases, pool } from './leases.mjs'
-import './report.mjs'
+import './rates.mjs'
 
-globalThis.countOrders = async () => 12
-while (!(await leases.runNow('daily-report').catch(() => false)));
+globalThis.fetchRate = async () => 1.25
+while (!(await leases.runNow('exchange-rate').catch(() => false)));
 let rows = []
-while (rows.length === 0) ({ rows } = await pool.query('select orders from reports'))
+while (rows.length === 0) ({ rows } = await pool.query('select rate from rates where rate is not null'))
 await closeHoldfast()
-console.log(rows[0].orders)`
+console.log(rows[0].rate)`
 
 /** Returns the code block of `page` that contains `call`, compiled to JavaScript. */
 function findPaymentExample(call: string, page = 'docs/guides/idempotency.md'): string {
@@ -182,7 +182,7 @@ describe('the setup modules for Postgres', () => {
 
 describe('the README and Getting started in one database', () => {
   const pages = {
-    'README.md': { program: 'run-report', output: 'waiting for 3:00 UTC\n12\n' },
+    'README.md': { program: 'run-job', output: 'waiting for the next minute\n1.25\n' },
     [SET_UP_PAGE]: { program: 'prices', output: 'STALE_TOKEN\n' },
   }
 
@@ -197,7 +197,7 @@ describe('the README and Getting started in one database', () => {
       const programs = new PagePrograms(postgres, page)
       onTestFinished(() => programs.remove())
       programs.write('tables', createTablesProgram(page))
-      programs.write('run-report', README_REPORT_PROGRAM)
+      programs.write('run-job', README_JOB_PROGRAM)
       await runToCompletion(programs.start('tables', env))
 
       expect(await runToCompletion(programs.start(pages[page].program, env))).toBe(pages[page].output)

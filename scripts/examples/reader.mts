@@ -10,7 +10,7 @@ declare global {
   var findCharge: (idempotencyKey: string) => Promise<{ id: string; amount: number } | undefined>
   var findUser: (id: number) => Promise<{ id: number; orgId: number }>
   var saveUser: (id: number, name: string) => Promise<void>
-  var countOrders: (day: Date) => Promise<number>
+  var fetchRate: (currency: string) => Promise<number>
   var paySalaries: () => Promise<number>
   var writeReport: (signalOrTime?: AbortSignal | Date) => Promise<string>
 }
@@ -19,6 +19,6 @@ globalThis.charge = async (amount) => ({ id: 'charge-1', amount })
 globalThis.findCharge = async () => undefined
 globalThis.findUser = async (id) => ({ id, orgId: 7 })
 globalThis.saveUser = async () => {}
-globalThis.countOrders = async () => 12
+globalThis.fetchRate = async () => 1.25
 globalThis.paySalaries = async () => 7
 globalThis.writeReport = async () => 'a report'
