@@ -70,13 +70,15 @@ const OPENERS = {
   },
 }
 
+/** Returns the store, the application's own MySQL or MongoDB client, and a function that closes their clients. */
+export const openStore = ({ store, storeUrls, mount }, storeRedis) => OPENERS[store](storeUrls, { storeRedis, mount })
+
 const poolOptionsOf = ({ postgresUrl }) => ({ connectionString: postgresUrl, max: 5, ...PG_OPTIONS })
 const openPool = (settings) => new pg.Pool(poolOptionsOf(settings)).on('error', ignore)
 
 /** Returns `leases`, the application's Postgres `pool`, any MySQL or MongoDB client, and a function that closes them. */
 export async function openWithConstructors(settings, clientOptions, storeRedis) {
-  const { storeUrls, mount } = settings
-  const { store, closeClients, ...clients } = await OPENERS[settings.store](storeUrls, { storeRedis, mount })
+  const { store, closeClients, ...clients } = await openStore(settings, storeRedis)
   const pool = openPool(settings)
   const leases = createLeases({ store, ...clientOptions })
   return { leases, pool, ...clients, closeClients: () => Promise.all([closeClients(), pool.end()]) }
