@@ -15,7 +15,7 @@ async function measure(openClient: () => Leases, seconds: number): Promise<numbe
   let leader = first.elect('mailer', work)
   await waitUntil('a leader', () => leader.lease)
 
-  for (const endAtMs = performance.now() + 1_000 * seconds; performance.now() < endAtMs; ) {
+  for (const endAtMs = performance.now() + 1_000 * seconds; performance.now() < endAtMs;) {
     // The two clients take turns: one waits as the standby while the other steps down.
     const standby = (gapsMs.length % 2 === 0 ? second : first).elect('mailer', work)
     await realSleep(STANDBY_MS)

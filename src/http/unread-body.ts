@@ -37,7 +37,7 @@ async function drainBody({ body }: Request, clock: Clock): Promise<void> {
   if (body === null || body.locked) return
   const reader = body.getReader()
   const readUpToLimit = async (): Promise<void> => {
-    for (let bytes = 0; bytes <= DISCARD_BYTES_MAX; ) {
+    for (let bytes = 0; bytes <= DISCARD_BYTES_MAX;) {
       const { done, value } = await reader.read()
       if (done) return
       bytes += value.length

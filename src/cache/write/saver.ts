@@ -167,7 +167,7 @@ export class JournalSaver<Key extends CacheKey, Value> {
       const backlog = await this.#checkBacklog()
       if (backlog.ageMs === undefined) return await this.#forgetAllFailures()
 
-      for (let failures = 0; failures < FAILURES_PER_ROUND_MAX; ) {
+      for (let failures = 0; failures < FAILURES_PER_ROUND_MAX;) {
         const result = await this.#saveBatch(wait)
         if (result === 'done') return
         if (result === 'set-aside') failures++

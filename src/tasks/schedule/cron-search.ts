@@ -34,7 +34,7 @@ export function nextCronTime(pattern: string, timezone: string, afterMs: number)
   }
 
   // Search a few days at a time, so that each window contains at most one change of the zone's offset.
-  for (let fromMs = afterMs; fromMs < Math.min(afterMs + SEARCH_HORIZON_MS, CRONER_TIME_MS_MAX); ) {
+  for (let fromMs = afterMs; fromMs < Math.min(afterMs + SEARCH_HORIZON_MS, CRONER_TIME_MS_MAX);) {
     // The window includes the previous day, because `fromMs` can lie in an hour that a recent change repeats.
     const untilMs = fromMs + 3 * DAY_MS
     const matchAtMs = nextMatchAroundChange(

@@ -152,7 +152,7 @@ class PairRun {
   /** Sends bursts of concurrent reads and occasional writes for `ms`. Two writes of one key never overlap. */
   async #runTraffic(ms: number, everyMs: number): Promise<void> {
     const env = this.#env
-    for (const endMs = env.nowMs + ms; env.nowMs < endMs; ) {
+    for (const endMs = env.nowMs + ms; env.nowMs < endMs;) {
       const reader = env.pick(this.#serving)
       const keys = env.chance(0.3) ? KEYS : [env.pick(KEYS)]
       for (let i = 0; i < READS_PER_BURST; i++) this.#startCall(() => reader.read(keys))

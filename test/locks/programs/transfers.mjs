@@ -29,7 +29,7 @@ async function transfer(grants, from, to, crashes) {
   printLine(`${from} ${to}`)
 }
 
-for (let transfersLeft = Number(transferCount); transfersLeft > 0; ) {
+for (let transfersLeft = Number(transferCount); transfersLeft > 0;) {
   const from = randomBelow(10)
   const to = (from + 1 + randomBelow(9)) % 10 // any other account
   try {

@@ -32,7 +32,7 @@ async function* readPages(context: StoreContext, prefix: string): AsyncGenerator
   const recordPrefix = `${context.prefix}r/`
   const range = prefixRange(recordPrefix + prefix)
 
-  for (let cursor: string | undefined = range.key; cursor !== undefined; ) {
+  for (let cursor: string | undefined = range.key; cursor !== undefined;) {
     // Keys are sorted by default. With an explicit `sort_order`, etcd would read all remaining records for each page.
     const request = { ...range, key: cursor, limit: String(KEYS_PER_PAGE) }
     const page: RangeResponse = await gateway.read('a list', '/kv/range', request, gateway.createDeadline(undefined))

@@ -179,7 +179,7 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
 
     async *list({ prefix = '', free: includeFree = false } = {}) {
       const $regex = `^${prefix.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`
-      for (let afterKey = '', lastPageSize = KEYS_PER_PAGE; lastPageSize === KEYS_PER_PAGE; ) {
+      for (let afterKey = '', lastPageSize = KEYS_PER_PAGE; lastPageSize === KEYS_PER_PAGE;) {
         const filter = { _id: { $gt: afterKey, $regex }, ...(!includeFree && { busy: true }) }
         const page = await documents.readAll(beginRequest('a listing'), filter, {
           sort: { _id: 1 },

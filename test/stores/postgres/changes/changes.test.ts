@@ -147,7 +147,7 @@ describe.each(['triggers', 'replication'] as const)('postgresChanges from %s', (
     await fixture.pool.query(`insert into items values (${lastId})`)
     const readBatch = (after: string) => (from === 'triggers' ? log.read(after) : waitForBatch(log, after))
 
-    for (let expectedId = 100; expectedId <= lastId; ) {
+    for (let expectedId = 100; expectedId <= lastId;) {
       const { changes = [], position: nextPosition = '' } = (await readBatch(position)) ?? {}
       expect(changes.length).toSatisfy((length: number) => length > 0 && length <= 500)
       const outOfOrder = changes.filter(({ row }) => row?.id !== expectedId++)

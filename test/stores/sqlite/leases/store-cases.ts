@@ -533,7 +533,7 @@ const maintenanceCases: SqliteCase[] = [
       // Drains any remaining wake-ups. If the abort did not end the watch, the case would time out here.
       const pendingNext = watch.next()
       controller.abort()
-      for (let result = await pendingNext; result.done !== true; ) result = await watch.next()
+      for (let result = await pendingNext; result.done !== true;) result = await watch.next()
     },
   },
 ]

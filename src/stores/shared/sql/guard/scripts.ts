@@ -59,7 +59,7 @@ function findEnd(sql: string, start: number, opening: string, dialect: ScriptDia
 
 function findEndOfNestedComment(sql: string, start: number): number {
   let position = start
-  for (let depth = 1; depth > 0; ) {
+  for (let depth = 1; depth > 0;) {
     const delimiter = findFrom(position, /\/\*|\*\//g, sql)
     if (delimiter === null) return sql.length
     depth += delimiter[0] === '/*' ? 1 : -1
