@@ -9,7 +9,8 @@ import { findOffsetChange, type OffsetChange } from './zones.js'
 const DAY_MS = 86_400_000
 /** The rarest dates, such as a Monday on 29 February, are at most 40 years apart. */
 const SEARCH_HORIZON_MS = 41 * 365 * DAY_MS
-const DATE_MS_MIN = -8.64e15
+/** croner searches the years 1 to 9999. The margin of a day allows for any zone's offset. */
+const CRONER_TIME_MS_MIN = Date.parse('0000-12-31T00:00Z')
 const CRONER_TIME_MS_MAX = Date.UTC(10_000, 0, 2)
 
 /** A pattern without a zone. Its local times are numbers, as if they were in UTC. */
@@ -34,14 +35,11 @@ export function nextCronTime(pattern: string, timezone: string, afterMs: number)
   }
 
   // Search a few days at a time, so that each window contains at most one change of the zone's offset.
-  for (let fromMs = afterMs; fromMs < Math.min(afterMs + SEARCH_HORIZON_MS, CRONER_TIME_MS_MAX);) {
+  const startMs = Math.max(afterMs, CRONER_TIME_MS_MIN)
+  for (let fromMs = startMs; fromMs < Math.min(startMs + SEARCH_HORIZON_MS, CRONER_TIME_MS_MAX);) {
     // The window includes the previous day, because `fromMs` can lie in an hour that a recent change repeats.
     const untilMs = fromMs + 3 * DAY_MS
-    const matchAtMs = nextMatchAroundChange(
-      findOffsetChange(timezone, Math.max(fromMs - DAY_MS, DATE_MS_MIN), untilMs),
-      localPattern,
-      fromMs,
-    )
+    const matchAtMs = nextMatchAroundChange(findOffsetChange(timezone, fromMs - DAY_MS, untilMs), localPattern, fromMs)
     if (matchAtMs <= untilMs) return matchAtMs
 
     // The match is beyond the window, where the zone may have another offset. Search again from shortly before it.

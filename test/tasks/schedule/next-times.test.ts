@@ -119,8 +119,9 @@ it('nextTimes returns no times after the year 9999, and does not reject the patt
     expect(nextTimes('@daily', { after: new Date(afterMs) })).toEqual([])
 })
 
-it('nextTimes accepts the earliest valid Date as `after`', () => {
-  expect(nextTimes('@hourly', { after: new Date(-DATE_RANGE_MS) })).toEqual([new Date(-DATE_RANGE_MS + 60 * MINUTE)])
+it('nextTimes accepts the earliest valid Date as `after`, and does not take the pattern to have ended', () => {
+  expect(nextTimes('@hourly', { after: new Date(-DATE_RANGE_MS) })).toEqual([new Date('0001-01-01T00:00Z')])
+  expect(formatUtc(nextTimes('@hourly', { after }))).toEqual(['03-28T01:00'])
 })
 
 /**
