@@ -14,6 +14,7 @@ import { PostgresFixture, uniqueName } from '../harness.js'
 const fixture = PostgresFixture.forSuite()
 const fence = postgresFence()
 const hasNote = async (id: string) => (await fixture.server.sql('select from notes where id = $1', [id])).length > 0
+const hasSyntax = async (sql: string) => !sql.includes('begin atomic') || fixture.server.isAtLeast(14)
 
 beforeAll(() => fixture.server.sql('create table notes (id text primary key)'))
 
@@ -30,8 +31,13 @@ describe('with pg', () => {
     pool = fixture.createPool()
   })
 
-  defineScriptTests('postgres', (sql) => fence.transaction(pool, makeUniqueGrant(), (tx) => tx.query(sql)), hasNote)
-  defineSampleTests('postgres', () => fixture.connect())
+  defineScriptTests(
+    'postgres',
+    (sql) => fence.transaction(pool, makeUniqueGrant(), (tx) => tx.query(sql)),
+    hasNote,
+    hasSyntax,
+  )
+  defineSampleTests('postgres', () => fixture.connect(), hasSyntax)
 })
 
 describe.each([
@@ -46,7 +52,7 @@ describe.each([
   const runFenced = (work: (tx: postgres3.TransactionSql) => PromiseLike<unknown>) =>
     fence.transaction(sql, makeUniqueGrant(), work)
 
-  defineScriptTests('postgres', (text) => runFenced((tx) => tx.unsafe(text)), hasNote)
+  defineScriptTests('postgres', (text) => runFenced((tx) => tx.unsafe(text)), hasNote, hasSyntax)
 
   describe('in tx.file', () => {
     defineScriptTests(
@@ -56,6 +62,7 @@ describe.each([
         return runFenced((tx) => tx.file(path))
       },
       hasNote,
+      hasSyntax,
     )
   })
 

@@ -109,7 +109,8 @@ describe('batches of lease operations', () => {
 
     // The statistics are updated asynchronously, so this waits for the count to rise.
     const rowsRead = await waitUntil('the count', async () => Math.max(0, (await countRowsRead()) - rowsReadBefore))
-    expect(rowsRead).toBeLessThan(100)
+    // A scan reads 5,000 rows. Before Postgres 15, the count can include about 100 reads of the early rounds.
+    expect(rowsRead).toBeLessThan(1_000)
   })
 
   it('batches have the same outcomes as single operations in random histories', async () => {
