@@ -94,7 +94,7 @@ describe('batches of lease operations', () => {
     await acquireOrThrow(store, 'one', 'a')
     await fixture.server.sql(`analyze ${table}`)
     for (let round = 0; round < 8; round++) await acquireRenewRelease(['k1', 'k2', `old ${round}`], `early ${round}`)
-    await fixture.server.sql(`insert into ${table} (key, token) select 'more' || n, 1 from generate_series(1, 5000) n`)
+    await pool.query(`insert into ${table} (key, token) select 'more' || n, 1 from generate_series(1, 5000) n`)
 
     const countRowsRead = async () => {
       await pool.query('select pg_stat_force_next_flush()').catch(() => {}) // new in Postgres 15
@@ -104,13 +104,18 @@ describe('batches of lease operations', () => {
       )
       return rows[0].n as number
     }
+    // A session reports all its counts together, so those of the early rounds have arrived once the insert is counted.
+    await waitUntil('the count of the insert', async () => {
+      await countRowsRead()
+      const { rows } = await pool.query('select n_tup_ins from pg_stat_user_tables where relname = $1', [table])
+      return Number(rows[0].n_tup_ins) >= 5_000
+    })
     const rowsReadBefore = await countRowsRead()
     await acquireRenewRelease(['k1', 'k2', 'new 1', 'new 2'], 'late')
 
     // The statistics are updated asynchronously, so this waits for the count to rise.
     const rowsRead = await waitUntil('the count', async () => Math.max(0, (await countRowsRead()) - rowsReadBefore))
-    // A scan reads 5,000 rows. Before Postgres 15, the count can include about 100 reads of the early rounds.
-    expect(rowsRead).toBeLessThan(1_000)
+    expect(rowsRead).toBeLessThan(100)
   })
 
   it('batches have the same outcomes as single operations in random histories', async () => {
