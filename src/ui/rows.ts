@@ -3,6 +3,7 @@
 // one row.
 import { getOrInsert } from '../core/maps.js'
 import { commandForKey } from '../core/shell.js'
+import type { LeaseRecord } from '../protocol/contract.js'
 import { inferRunAwaitingPermit } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
 import { buildTaskStatus, findSetName, partitionCount, resolveTaskName } from '../tasks/health/records.js'
@@ -93,12 +94,16 @@ export function buildRow(snapshot: PollSnapshot, key: string): Row {
   }
 }
 
-/** `key` includes the client's prefix. */
-export const buildKeyCommands = (key: string): KeyCommands => ({
-  revoke: commandForKey('revoke', key),
-  forceRelease: commandForKey('revoke', key, '--force'),
-  forget: commandForKey('forget', key),
-})
+/** `key` includes the client's prefix. The token keeps a command that is pasted late, or twice, off the next holder. */
+export function buildKeyCommands(key: string, record: LeaseRecord | undefined): KeyCommands {
+  const hasOneHolder = record?.state === 'held' && record.holders === undefined
+  const target = hasOneHolder ? ['--token', String(record.token)] : []
+  return {
+    revoke: commandForKey('revoke', key, ...target),
+    forceRelease: commandForKey('revoke', key, '--force', ...target),
+    forget: commandForKey('forget', key),
+  }
+}
 
 /**
  * Adds a row's terms, oldest first. A term is the period for which one holder had the key. Terms that had ended

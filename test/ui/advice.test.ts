@@ -11,7 +11,7 @@ const HOUR = 3_600_000
 
 it('a stuck key whose holder has crashed is not called alive, and the advice offers Force release', async () => {
   const { clock, store, startClient, openPage } = createUiFixture()
-  await startClient('crashed').acquire('import', { ttlMs: HOUR })
+  const { token } = await startClient('crashed').acquire('import', { ttlMs: HOUR })
   await clock.advance(HOUR / 2 + 1_000) // the first renewal
   vi.spyOn(store, 'renew').mockImplementation(() => new Promise(() => {}))
   void startClient('waiter').acquire('import', { waitMs: HOUR })
@@ -19,10 +19,25 @@ it('a stuck key whose holder has crashed is not called alive, and the advice off
 
   const page = await openPage('#key=import')
 
-  await page.getByText('"Force release": holdfast revoke import --force').waitFor()
+  await page.getByText(`"Force release": holdfast revoke import --force --token ${token}`).waitFor()
   await page.getByText(/renewed \d+ min ago/).waitFor()
   expect(await page.getByRole('main').innerText()).not.toMatch(/alive|being renewed/)
   await expectAccessible(page)
+})
+
+it('the commands for a semaphore name no token, because its holders can only be revoked together', async () => {
+  const { clock, startClient, openPage } = createUiFixture()
+  for (const holder of ['first', 'second']) await startClient(holder).acquire('export', { limit: 2 })
+  void startClient('waiter').acquire('export', { limit: 2, waitMs: HOUR })
+  await clock.advance(HOUR / 2)
+
+  const page = await openPage('#key=export')
+
+  await page.getByText('Key stuck').waitFor()
+  expect(await page.locator('.command').allInnerTexts()).toEqual([
+    'holdfast revoke export',
+    'holdfast revoke export --force',
+  ])
 })
 
 it('a key that is awaited only in the process of its holder says that no other process waits', async () => {
