@@ -93,6 +93,7 @@ describe('doctor on a single Redis server', () => {
     const checkColumn = lines[2]?.indexOf('CHECK') ?? 0
     expect(lines[3]?.slice(checkColumn)).toMatch(/^version /)
     expect(stdout).toMatch(/\nproblem: maxmemory-policy: Redis may evict a held lease/)
+    expect(stdout).toMatch(/only\s+holds\s+a\s+cache,\s+it\s+may\s+evict/)
 
     // The level of the round trip depends on the load of this machine.
     const totalsByRoundTripLevel: Record<string, string> = {
