@@ -38,7 +38,7 @@ export class PoolEnd {
   readonly #end: () => Promise<void>
   readonly #listSockets: () => readonly (Socket | undefined)[]
 
-  /** `listSockets` returns those of the pool's current connections, including any that are still logging in. */
+  /** `listSockets` returns those of the pool's current connections, including any that are still connecting. */
   constructor(pool: Pool, listSockets: () => readonly (Socket | undefined)[]) {
     this.#listSockets = listSockets
 
@@ -91,7 +91,7 @@ export async function endPools(application: PoolEnd, own: readonly PoolEnd[], cl
 
   if (hasEnded || hasAbandonedWork) return
   throw new StoreError(
-    `a connection of pool was still in use after ${waitMs} ms, so close has cut it off: await your queries and release your connections before you call close`,
+    `a connection of pool was still in use after ${waitMs} ms, so close has ended it: await your queries and release your connections before you call close`,
     { outcome: 'unknown' },
   )
 }

@@ -6,7 +6,7 @@ import { toPostgresSsl } from '../tls/postgres.js'
 import { type Closing, endPools, PoolEnd, type Socket } from './pool-end.js'
 import { KEEP_ALIVE_DELAY_MS, type PoolSettings, STORE_POOL_SIZE, toPoolSettings, toTlsQuery } from './pool-settings.js'
 
-/** Without a timeout, logins that hang would fill Holdfast's pool. */
+/** Without a timeout, connection attempts that hang would fill Holdfast's pool. */
 const MIN_LOGIN_TIMEOUT_MS = 5_000
 
 export type Pg = { readonly Pool: new (options: never) => PgPool & { end(): Promise<void> } }

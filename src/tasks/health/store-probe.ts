@@ -15,7 +15,7 @@ export const PROBE_KEY = 'holdfast-probe'
 const WRITE_TIMEOUT_MS = 3_000
 
 interface ProbeOptions {
-  /** A login may be limited to the keys that begin with this prefix. */
+  /** A database user may be limited to the keys that begin with this prefix. */
   readonly keyPrefix?: string | undefined
   readonly keepAlive?: boolean
   readonly timeoutMs?: number
