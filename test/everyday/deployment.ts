@@ -54,7 +54,7 @@ const STORE_RECOVERED = 'HOLDFAST_STORE_RECOVERED'
 
 /** A stall can also make a task's call to the store time out. Any other failure of work is still unexpected. */
 const TASK_TIMED_OUT =
-  /^\S+ \[HOLDFAST_WORK_FAILED\] .*( failed|could not coordinate "[^"]+"): (the store did not respond|not sent:) /
+  /^\S+ \[HOLDFAST_WORK_FAILED\] .*( failed|could not coordinate "[^"]+"): the store did not respond /
 
 /** With `reconnectOnError`, ioredis adds a socket listener for each rejected command, and Node warns about that. */
 const IOREDIS_LISTENER_WARNING = /^\S+ MaxListenersExceededWarning: .* close listeners added to \[Socket\]/

@@ -373,7 +373,7 @@ it('the troubles metric counts every documented event type, except the five that
   ])
 })
 
-it('store.up is 0 while calls fail, and returns to 1 when the store responds', async () => {
+it('store.up is 0 while calls fail, and returns to 1 if the store responds or the client stays idle', async () => {
   const clock = new VirtualClock()
   const store = faultyStore(memoryStore({ clock }), { clock })
   const leases = createLeases({ store, clock })
@@ -383,6 +383,15 @@ it('store.up is 0 while calls fail, and returns to 1 when the store responds', a
 
   store.always('any', { dropBefore: 'error' })
   await callStore()
+  expect(await readStoreUp()).toBe(0)
+
+  // An idle client cannot see an outage end, so the down state expires.
+  await clock.advance(300_000)
+  expect(await readStoreUp()).toBe(1)
+
+  // Calls have now been failing for five minutes, so the store counts as down for five more.
+  await callStore()
+  await clock.advance(200_000)
   expect(await readStoreUp()).toBe(0)
 
   store.heal()

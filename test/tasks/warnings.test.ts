@@ -13,7 +13,6 @@ let cluster: Cluster
 let node: Node
 beforeEach(() => {
   cluster = new Cluster()
-  // The cluster listens for events, which would otherwise turn the warnings off.
   node = cluster.start()
 })
 

@@ -3,11 +3,10 @@ import { expect, it, vi } from 'vitest'
 import { createLeases } from '../../src/index.js'
 import { createUi } from '../../src/ui/index.js'
 import { untilAborted } from '../tasks/cluster.js'
+import { HOUR } from '../tasks/health/observed-cluster.js'
 import { expectAccessible, newPage } from './browser.js'
 import { createUiFixture, serve } from './fixture.js'
 import { fetchListView } from './requests.js'
-
-const HOUR = 3_600_000
 
 it('a stuck key whose holder has crashed is not called alive, and the advice offers Force release', async () => {
   const { clock, store, startClient, openPage } = createUiFixture()

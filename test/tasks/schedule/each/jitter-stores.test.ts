@@ -47,6 +47,9 @@ it.each(Object.entries(SERVERS))(
     const first = await startWorker(HOUR)
     await withoutJitter.close()
     await fleet.stepUntil(3 * HOUR, 3.25 * HOUR)
+    // About a quarter of the runs are due by now.
+    expect(fleet.runsFor(3 * HOUR).length).toBeGreaterThan(TENANTS / 10)
+    expect(fleet.runsFor(3 * HOUR).length).toBeLessThan(TENANTS / 2)
     await startWorker(HOUR)
     await fleet.stepUntil(3 * HOUR, 3.5 * HOUR)
     await first.close()
