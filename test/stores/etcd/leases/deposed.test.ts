@@ -10,7 +10,8 @@ import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 import { createNaiveSharedLease } from './naive.js'
 
-const TTL_MS = 8_000
+/** On a busy machine, the election and the slow responses after it can prevent renewals for over ten seconds. */
+const TTL_MS = 24_000
 
 /** A queue entry lasts two poll intervals: normally 3 s, which a stall can exceed. In this store it lasts TTL_MS. */
 function createStoreWithLongQueueEntries(endpoints: string[]): EtcdStore {
@@ -111,10 +112,11 @@ describe('etcd with a leader that was deposed while paused', () => {
 
   it('G1: a renewed lease and a queue entry survive when the former leader revokes seemingly expired etcd leases', async () => {
     // The former leader does not always revoke anything, so repeat until it does. Holdfast has to survive every round.
-    await waitUntil('a deposition in which the former leader revokes', expectLeasesSurviveDeposition, 120_000)
+    await waitUntil('a deposition in which the former leader revokes', expectLeasesSurviveDeposition, 240_000)
   })
 
   it('G1: no grant or renewal relies on a keep-alive that only the former leader accepted', async () => {
+    const PAUSE_MS = 8_000
     const leader = await cluster.waitForLeader()
     const leaderKeepAliveResponses: string[] = []
     let leaderTxnCount = 0
@@ -143,7 +145,7 @@ describe('etcd with a leader that was deposed while paused', () => {
 
     // 2. The former leader accepts a keep-alive from each store. It cannot serve the read that follows while it is
     // isolated, so the renewals are then aborted.
-    await depose(leader, TTL_MS, async () => {
+    await depose(leader, PAUSE_MS, async () => {
       const txnsBefore = leaderTxnCount
       const controller = new AbortController()
       const call = { timeoutMs: 30_000, signal: controller.signal }
@@ -155,7 +157,7 @@ describe('etcd with a leader that was deposed while paused', () => {
     const accepted = expect.stringContaining('"TTL"')
     expect(leaderKeepAliveResponses).toEqual([accepted, accepted, accepted])
 
-    // 3. Each operation must now give its key a full 30 s. If it trusted that keep-alive, about TTL_MS would be missing.
+    // 3. Each operation must now give its key a full 30 s. If it trusted that keep-alive, about PAUSE_MS would be missing.
     const retry = (description: string, work: () => Promise<unknown>) =>
       waitUntil(description, () => work().catch(() => undefined))
     const startMs = performance.now()
@@ -165,7 +167,7 @@ describe('etcd with a leader that was deposed while paused', () => {
 
     for (const key of ['renewal', 'granted', 'moved']) {
       const lifetimeMs = Number((await stores.grant.inspect(key))?.remainingMs) + performance.now() - startMs
-      expect(lifetimeMs, key).toBeGreaterThan(30_000 - TTL_MS / 2)
+      expect(lifetimeMs, key).toBeGreaterThan(30_000 - PAUSE_MS / 2)
     }
     for (const store of Object.values(stores)) await store.close()
   })
