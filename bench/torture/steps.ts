@@ -1,5 +1,5 @@
 // The steps that several fault tests share, so that the same behavior gets the same grade in each of them.
-import type { LockMethods, LockStatus } from '../peers/library.js'
+import type { LockClient, LockStatus } from '../peers/library.js'
 import { fail, partial, pass, type Verdict } from './fault.js'
 import { errorName, formatMs, type Outcome, observe, seemsHeld } from './watching.js'
 import { KEY } from './world.js'
@@ -8,7 +8,7 @@ import { KEY } from './world.js'
 const RIVAL_WAIT_MS = 1_000
 const RIVAL_TTL_MS = 10_000
 
-async function rivalGetsLock(rival: LockMethods): Promise<boolean> {
+async function rivalGetsLock(rival: LockClient): Promise<boolean> {
   return (await observe(rival.acquire(KEY, RIVAL_TTL_MS), RIVAL_WAIT_MS)).kind === 'value'
 }
 
@@ -22,7 +22,7 @@ export function freezeProcess(durationMs: number): void {
  * the lock is not granted.
  */
 export function gradeDuringWork(
-  holder: LockMethods,
+  holder: LockClient,
   ttlMs: number,
   grade: (status: LockStatus) => Promise<Verdict>,
 ): Promise<Verdict> {
@@ -32,7 +32,7 @@ export function gradeDuringWork(
 }
 
 /** Grades a lock that the library should still hold, by comparing what it reports with what a rival finds. */
-export async function gradeHeldLock(status: LockStatus, rival: LockMethods, context: string): Promise<Verdict> {
+export async function gradeHeldLock(status: LockStatus, rival: LockClient, context: string): Promise<Verdict> {
   const hasRivalGotIn = await rivalGetsLock(rival)
   if (!seemsHeld(status)) return partial(`${context}; reported the lock as lost`)
   if (hasRivalGotIn) return fail(`${context}; another caller got the lock too, so there were two holders`)
@@ -40,7 +40,7 @@ export async function gradeHeldLock(status: LockStatus, rival: LockMethods, cont
 }
 
 /** Grades an acquire that did not grant a free lock. A refusal is acceptable if it leaves the key free. */
-export async function gradeRefusal(outcome: Outcome<unknown>, rival: LockMethods): Promise<Verdict> {
+export async function gradeRefusal(outcome: Outcome<unknown>, rival: LockClient): Promise<Verdict> {
   const hasRejected = outcome.kind === 'error'
   const callText = hasRejected
     ? `${errorName(outcome.error)} after ${formatMs(outcome.tookMs)}`
